@@ -3,6 +3,8 @@
 //! It knows HTTP and the data model's types, and nothing of how the server is built. It reads no environment, and no files but those of trusted authorities.
 //! A write is never repeated by itself, unless it carries an idempotency key; every error tells what became of the write.
 
+#![warn(missing_docs)]
+
 mod address;
 mod backup;
 mod batch;

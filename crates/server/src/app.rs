@@ -10,12 +10,13 @@ use std::{
 
 use anyhow::Context;
 use kvstore_api::{ApiOptions, App, ServeOptions, TakeLink};
-use kvstore_service::{Limits, Service};
-use kvstore_storage::{
-    Budget, CacheConfig, ChangesKept, DatabaseFacts, DatabaseParts, Distributed, EmbeddedConfig, MemoryPlan, Migrate, OpenError,
-    PostgresConfig, RedisFacts, Store, StoreError, SystemClock, distribute_postgres, examine_postgres, migrate_postgres, open_cached,
-    open_cluster, open_embedded, open_postgres,
+use kvstore_embedded::{ChangesKept, EmbeddedConfig, open_cluster, open_embedded};
+use kvstore_postgres::{
+    CacheConfig, DatabaseFacts, DatabaseParts, Distributed, Migrate, PostgresConfig, RedisFacts, distribute_postgres, examine_postgres,
+    migrate_postgres, open_cached, open_postgres,
 };
+use kvstore_service::{Limits, Service};
+use kvstore_storage::{Budget, MemoryPlan, OpenError, Store, StoreError, SystemClock};
 use kvstore_types::Consistency;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::{
@@ -72,7 +73,7 @@ pub(crate) fn serve(settings: Settings, unknown: &[String]) -> anyhow::Result<Ex
 
 async fn run(mut settings: Settings, metrics: PrometheusHandle) -> anyhow::Result<Exit> {
     #[cfg(feature = "mutants")]
-    settings.mutant.take().into_iter().for_each(kvstore_storage::mutate);
+    settings.mutant.take().into_iter().for_each(kvstore_embedded::mutate);
     let signals = Signals::register().context("signals can't be caught")?;
     let hangup = Hangup::register().context("signals can't be caught")?;
     let shutdown = CancellationToken::new();
@@ -299,7 +300,7 @@ pub(crate) async fn examine_database(settings: &Settings) -> anyhow::Result<(Str
 
 /// How the Redis of a cache is.
 pub(crate) async fn examine_redis(cache: &CacheConfig) -> Result<RedisFacts, OpenError> {
-    kvstore_storage::examine_redis(cache).await
+    kvstore_postgres::examine_redis(cache).await
 }
 
 fn database(settings: &Settings) -> anyhow::Result<PostgresConfig> {

@@ -4,7 +4,7 @@ use std::{collections::HashMap, io, sync::Arc};
 
 use kvstore_api::TakeLink;
 use kvstore_client::{Client, ClientOptions, Upgraded};
-use kvstore_storage::{Accept, BoxStream, Connect, Membership};
+use kvstore_embedded::{Accept, BoxStream, Connect, Membership};
 use parking_lot::Mutex;
 
 use crate::settings::Settings;

@@ -12,21 +12,20 @@ mod origin;
 mod tls;
 mod token;
 
+use std::{net::SocketAddr, path::PathBuf};
+
+use anyhow::{bail, ensure};
+use clap::{Args, ValueEnum};
+use kvstore_postgres::{CacheConfig, Pooling};
+use kvstore_types::limits;
+use serde::{Deserialize, Serialize};
+
 pub(crate) use self::{
     environment::{check_environment, https_proxy, journal_stream, notify_socket, without_unset_variable},
     given::Given,
     origin::{Explained, explain},
     token::of_file as token_of_file,
 };
-
-use std::{net::SocketAddr, path::PathBuf};
-
-use anyhow::{bail, ensure};
-use clap::{Args, ValueEnum};
-use kvstore_storage::{CacheConfig, Pooling};
-use kvstore_types::limits;
-use serde::{Deserialize, Serialize};
-
 use crate::{limits::MEMORY_MB_MIN, span::parse_seconds};
 
 /// The data tier.

@@ -5,12 +5,12 @@
 
 use std::{
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{BackupDir, BackupError, BackupFolder, CheckObserver, CheckProgress, Clock, Finding, NewBackup, check_database};
+use kvstore_storage::{BackupDir, BackupError, BackupFolder, CheckObserver, CheckProgress, Checked, Clock, Finding, NewBackup};
 use kvstore_types::{Revision, Timestamp};
 use rustix::process::setpriority_process;
 use tokio::{runtime::Handle, sync::oneshot};
@@ -36,6 +36,8 @@ pub struct BackupSchedule {
     pub every: Duration,
     /// How many are kept; at least one.
     pub keep: usize,
+    /// The backend's check of a database in a directory, with this much memory in MiB.
+    pub check_database: fn(&Path, u64, &mut dyn CheckObserver) -> Checked,
     /// What stays free on their disk.
     pub free_space_floor_bytes: u64,
 }
@@ -148,7 +150,7 @@ fn write(
     new.write(manifest, schedule.free_space_floor_bytes, |file| backup.open(file), &mut |bytes| pace.pass(bytes))?;
     // What it held on to in the data directory is freed before the long check.
     drop(backup);
-    check(&new, pace)?;
+    check(&new, schedule, pace)?;
     let path = new.finish()?;
     // There is a new backup in any case; the next one removes what is left.
     let removed = folder.remove_old(schedule.keep, &path).unwrap_or_default();
@@ -156,7 +158,7 @@ fn write(
 }
 
 /// Reads all of a backup, as `kvstore check` does.
-fn check(new: &NewBackup, mut pace: Pace) -> Result<(), Failure> {
+fn check(new: &NewBackup, schedule: &BackupSchedule, mut pace: Pace) -> Result<(), Failure> {
     let copy = BackupDir::open_lists(new.path())?;
     let faults = copy.verify(&mut |bytes| drop(pace.pass(bytes)));
     if let Some(fault) = faults.into_iter().next() {
@@ -166,7 +168,7 @@ fn check(new: &NewBackup, mut pace: Pace) -> Result<(), Failure> {
         }));
     }
     let mut observer = Observer { pace, seen: 0, first: None };
-    check_database(&copy.files(), SCHEDULED_CHECK_MEMORY_MB, &mut observer);
+    (schedule.check_database)(&copy.files(), SCHEDULED_CHECK_MEMORY_MB, &mut observer);
     match observer.first {
         _ if observer.pace.stop.is_cancelled() => Err(Failure::CutShort),
         Some(Finding { place, what, .. }) => Err(Failure::Damaged(format!("{place}: {what}"))),

@@ -17,7 +17,7 @@ const STEP_BYTES: u64 = 16 << 10;
 const PIECE_BYTES: u64 = 64 << 10;
 
 /// What an answer of several entries may take.
-pub(crate) struct Allowance {
+pub struct Allowance {
     share: Reservation,
     most: u64,
     /// Bytes of the values alone, and of all that the entries take.
@@ -28,7 +28,7 @@ pub(crate) struct Allowance {
 
 /// Why an entry does not go in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     /// With it the values would be more than an answer may hold.
     Full {
         /// How much that is.
@@ -50,18 +50,18 @@ impl From<Refusal> for EngineError {
 impl Allowance {
     /// For an answer that ends at the size of a page. Where memory is small, so that one answer does not take all of it, at a sixth of
     /// the budget.
-    pub(crate) fn of(budget: &Budget) -> Self {
+    pub fn of(budget: &Budget) -> Self {
         let values_max = (PAGE_BYTES_MAX as u64).min(budget.limit() / 6);
         Self { share: budget.nothing(), most: most(budget), values: 0, entries: 0, values_max }
     }
 
     /// Bytes of values that it holds at most, unless the first alone has more.
-    pub(crate) const fn values_max(&self) -> u64 {
+    pub const fn values_max(&self) -> u64 {
         self.values_max
     }
 
     /// Takes room for an entry that is about to be read. The first value goes in whatever its size, so that paging gets on.
-    pub(crate) fn take(&mut self, key: &Key, value_len: u64) -> Result<(), Refusal> {
+    pub fn take(&mut self, key: &Key, value_len: u64) -> Result<(), Refusal> {
         let values = self.values + value_len;
         if self.values > 0 && values > self.values_max {
             return Err(Refusal::Full { limit: self.values_max });
@@ -81,7 +81,7 @@ impl Allowance {
     ///
     /// # Errors
     /// There is no room even for the first.
-    pub(crate) fn take_for_page(&mut self, key: &Key, value_len: u64) -> Result<bool, EngineError> {
+    pub fn take_for_page(&mut self, key: &Key, value_len: u64) -> Result<bool, EngineError> {
         match self.take(key, value_len) {
             Ok(()) => Ok(true),
             Err(refusal) if self.entries == 0 => Err(refusal.into()),
@@ -90,7 +90,7 @@ impl Allowance {
     }
 
     /// What was read, with the share that it takes.
-    pub(crate) fn hold<T>(mut self, value: T) -> Held<T> {
+    pub fn hold<T>(mut self, value: T) -> Held<T> {
         settle(&mut self.share, self.entries);
         Held { value, share: self.share }
     }
@@ -108,12 +108,12 @@ fn most(budget: &Budget) -> u64 {
 }
 
 /// The share of a single value, taken before it is read. Values up to 4 KiB have none: asking would cost more than they take.
-pub(crate) struct ValueShare(Option<Reservation>);
+pub struct ValueShare(Option<Reservation>);
 
 impl ValueShare {
     /// # Errors
     /// [`EngineError::NoRoom`].
-    pub(crate) fn take(budget: &Budget, value_len: u64) -> Result<Self, EngineError> {
+    pub fn take(budget: &Budget, value_len: u64) -> Result<Self, EngineError> {
         if value_len <= INLINE_VALUE_BYTES_MAX as u64 {
             return Ok(Self(None));
         }
@@ -122,7 +122,7 @@ impl ValueShare {
     }
 
     /// The value, which holds its share until it is sent.
-    pub(crate) fn hold(self, value: Bytes) -> Bytes {
+    pub fn hold(self, value: Bytes) -> Bytes {
         let Some(mut share) = self.0 else { return value };
         settle(&mut share, value.len() as u64);
         share.hold(value)
@@ -130,7 +130,7 @@ impl ValueShare {
 }
 
 /// An entry that was read from a store which tells no size before: its value holds its share from here on.
-pub(crate) fn hold_entry(budget: &Budget, mut entry: Entry) -> Result<Entry, EngineError> {
+pub fn hold_entry(budget: &Budget, mut entry: Entry) -> Result<Entry, EngineError> {
     if let Some(value) = entry.value.take() {
         entry.value = Some(ValueShare::take(budget, value.len() as u64)?.hold(value));
     }
@@ -138,7 +138,7 @@ pub(crate) fn hold_entry(budget: &Budget, mut entry: Entry) -> Result<Entry, Eng
 }
 
 /// A value that a patch is made of: until it is dropped, it holds the memory that making the new one takes.
-pub(crate) fn hold_for_patch(budget: &Budget, patch: &Patch, value: Value) -> Result<Value, EngineError> {
+pub fn hold_for_patch(budget: &Budget, patch: &Patch, value: Value) -> Result<Value, EngineError> {
     let bytes = patch.memory_bytes(value.len() as u64);
     if bytes == 0 {
         return Ok(value);

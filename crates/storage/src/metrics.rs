@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, gauge, histogram};
 use parking_lot::Mutex;
 
-use crate::embedded::engine::EngineStats;
-
 /// What each metric of this tier tells.
 const HELP: [(&str, &str); 44] = [
     ("kvstore_committer_queue_batches", "Writes that wait for the committer."),
@@ -57,7 +55,7 @@ const HELP: [(&str, &str); 44] = [
 
 /// Handles that the committer's hot path uses: looked up once.
 #[derive(Clone)]
-pub(crate) struct CommitterMetrics {
+pub struct CommitterMetrics {
     queue: Gauge,
     group_size: Histogram,
     groups: Counter,
@@ -76,18 +74,18 @@ impl Default for CommitterMetrics {
 }
 
 impl CommitterMetrics {
-    pub(crate) fn queued(&self, change: f64) {
+    pub fn queued(&self, change: f64) {
         self.queue.increment(change);
     }
 
     /// Counts a batch as waiting for its outcome until this is dropped.
-    pub(crate) fn waiting(&self) -> Waiting<'_> {
+    pub fn waiting(&self) -> Waiting<'_> {
         self.queued(1.0);
         Waiting(self)
     }
 
     #[expect(clippy::cast_precision_loss, reason = "a group holds a few thousand batches at most")]
-    pub(crate) fn group(&self, batches: usize) {
+    pub fn group(&self, batches: usize) {
         self.groups.increment(1);
         self.batches.increment(batches as u64);
         self.group_size.record(batches as f64);
@@ -95,12 +93,12 @@ impl CommitterMetrics {
 }
 
 /// Counts expired entries that were deleted.
-pub(crate) fn reclaimed(entries: usize) {
+pub fn reclaimed(entries: usize) {
     counter!("kvstore_reclaimed_entries_total").increment(entries as u64);
 }
 
 /// A batch that is counted.
-pub(crate) struct Waiting<'a>(&'a CommitterMetrics);
+pub struct Waiting<'a>(&'a CommitterMetrics);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
@@ -114,7 +112,7 @@ static COUNTED: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new())
 /// Publishes an engine's figures under `kvstore_<name>`: those named `_total` as counters, which go on where the engine is opened again
 /// and begins at 0.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "counts are whole, and below 2^53")]
-pub(crate) fn publish(stats: EngineStats) {
+pub fn publish(stats: Vec<(&'static str, f64)>) {
     let mut counted = COUNTED.lock();
     for (name, value) in stats {
         let full_name = format!("kvstore_{name}");

@@ -16,7 +16,7 @@ use crate::error::OpenError;
 
 /// What is to be done with files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     Read,
     /// Files are replaced and made, so their directories are written to.
     Serve,
@@ -24,7 +24,7 @@ pub(crate) enum Purpose {
 
 /// Refuses a directory of which this process may not use a part. `names`: what is looked at in it, with all below; what is not there is
 /// not looked at.
-pub(crate) fn check(root: &Path, names: impl IntoIterator<Item = impl AsRef<Path>>, purpose: Purpose) -> Result<(), OpenError> {
+pub fn check(root: &Path, names: impl IntoIterator<Item = impl AsRef<Path>>, purpose: Purpose) -> Result<(), OpenError> {
     if fs::metadata(root).is_err() {
         // Whoever makes or opens it tells why.
         return Ok(());
@@ -56,7 +56,7 @@ fn is_refused(path: &Path, purpose: Purpose) -> bool {
 }
 
 /// Gives what root made in a directory of another user to that user, who could not use it otherwise.
-pub(crate) fn give_to_owner(root: &Path) -> io::Result<()> {
+pub fn give_to_owner(root: &Path) -> io::Result<()> {
     let owner = fs::metadata(root)?;
     if !geteuid().is_root() || owner.uid() == 0 { Ok(()) } else { give(root, &owner) }
 }
@@ -73,7 +73,7 @@ fn give(dir: &Path, owner: &fs::Metadata) -> io::Result<()> {
 }
 
 /// What to say of a file or directory that the system does not let this process use.
-pub(crate) fn refusal(root: &Path, file: PathBuf) -> OpenError {
+pub fn refusal(root: &Path, file: PathBuf) -> OpenError {
     let (owner, user) = (fs::metadata(&file).map_or(0, |metadata| metadata.uid()), geteuid().as_raw());
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     OpenError::NotPermitted { file, owner: name(&users, owner), user: name(&users, user), cure: cure(&users, root, owner, user) }

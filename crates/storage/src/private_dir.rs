@@ -11,12 +11,12 @@ use std::{
 const OTHERS: u32 = 0o007;
 
 /// Makes a directory, and those above it that are missing. One that is there already stays as it is.
-pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
+pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// Takes the rights of all other users away from a directory that is there already. Those of its group stay: somebody chose them.
-pub(crate) fn shut_out_others(dir: &Path) {
+pub fn shut_out_others(dir: &Path) {
     let Ok(found) = fs::metadata(dir) else { return };
     let mode = found.permissions().mode() & 0o7777;
     if mode & OTHERS == 0 {

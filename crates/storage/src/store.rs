@@ -11,7 +11,7 @@ use kvstore_types::{
 use crate::{backup::checkpoint::Checkpoint, budget::Held, error::StoreError};
 
 /// Where another system keeps the data, it tells of changes too.
-pub(crate) const NO_CHANGES: StoreError =
+pub const NO_CHANGES: StoreError =
     StoreError::NotSupported("only the embedded store tells of changes; PostgreSQL has LISTEN and logical replication");
 
 /// A key-value store that keeps the [`contract`](crate::contract).

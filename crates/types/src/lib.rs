@@ -3,6 +3,8 @@
 //! This crate does no I/O, reads no clock and knows no backend. Values of its types are valid once built: what was checked in
 //! a constructor is not checked again further in.
 
+#![warn(missing_docs)]
+
 pub mod backup;
 mod batch;
 pub mod encoding;

@@ -8,8 +8,9 @@ use std::{
 
 use async_trait::async_trait;
 use kvstore_api::{ApiOptions, App, ServeOptions, serve};
+use kvstore_embedded::open_memory_within;
 use kvstore_service::{Budget, Held, Limits, Service, Status, Store, StoreError};
-use kvstore_storage::{Checkpoint, ManualClock, open_memory_within};
+use kvstore_storage::{Checkpoint, ManualClock};
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };

@@ -183,7 +183,7 @@ async fn pass_on(stream: &mut BackupStream, out: &Sender<bytes::Bytes>) -> anyho
 
 /// Opens what has come, without changing it.
 fn open(database: &Path, manifest: &Manifest) -> Result<Position, Fatal> {
-    let position = kvstore_storage::read_position(database)
+    let position = kvstore_embedded::read_position(database)
         .map_err(|error| Fatal::new(Exit::Damaged, format!("the backup can't be opened: {error}; try again")))?;
     if position.revision < manifest.revision() {
         let (found, promised) = (position.revision, manifest.revision());

@@ -8,7 +8,8 @@ use std::{
 
 use clap::Args;
 use indicatif::HumanBytes;
-use kvstore_storage::{BackupDir, CHECK_MEMORY_MB, CheckObserver, CheckProgress, Checked, Finding, check_database, check_embedded};
+use kvstore_embedded::{CHECK_MEMORY_MB, check_database, check_embedded};
+use kvstore_storage::{BackupDir, CheckObserver, CheckProgress, Checked, Finding};
 
 use crate::{
     error::Fatal,

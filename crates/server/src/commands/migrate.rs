@@ -1,7 +1,7 @@
 //! `kvstore migrate`: make the tables that `kvstore serve --storage postgres` works on.
 
 use clap::Args;
-use kvstore_storage::Distributed;
+use kvstore_postgres::Distributed;
 
 use crate::{
     app,

@@ -9,7 +9,8 @@ use std::{
 
 use clap::Args;
 use indicatif::HumanBytes;
-use kvstore_storage::{BackupDir, restore_embedded};
+use kvstore_embedded::restore_embedded;
+use kvstore_storage::BackupDir;
 use rustix::process::geteuid;
 
 use super::backup::check_place;

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use kvstore_storage::DATA_FORMAT;
+use kvstore_embedded::DATA_FORMAT;
 
 use crate::{exit::Exit, terminal::output::OutputArgs};
 

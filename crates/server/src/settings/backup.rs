@@ -12,6 +12,7 @@ impl Settings {
     /// When and where backups are made, if any are.
     pub(crate) fn backup_schedule(&self) -> Option<BackupSchedule> {
         Some(BackupSchedule {
+            check_database: kvstore_embedded::check_database,
             dir: self.backup_dir.clone()?,
             every: Duration::from_secs(self.backup_every.unwrap_or(BACKUP_EVERY_SECONDS_DEFAULT)),
             keep: self.backup_keep.unwrap_or(BACKUPS_KEPT_DEFAULT),

@@ -1,7 +1,7 @@
 //! The settings of a database: which of them were given, and whether they go together.
 
 use anyhow::{bail, ensure};
-use kvstore_storage::Pooling;
+use kvstore_postgres::Pooling;
 
 use super::{Settings, Storage};
 

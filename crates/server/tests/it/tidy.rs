@@ -16,31 +16,49 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kvstore-types", &[]),
     ("kvstore-tls", &[]),
     ("kvstore-net", &[]),
-    ("kvstore-storage", &["kvstore-tls", "kvstore-types"]),
+    ("kvstore-storage", &["kvstore-types"]),
+    ("kvstore-embedded", &["kvstore-storage", "kvstore-types"]),
+    ("kvstore-postgres", &["kvstore-storage", "kvstore-tls", "kvstore-types"]),
     ("kvstore-service", &["kvstore-storage", "kvstore-types"]),
     ("kvstore-api", &["kvstore-net", "kvstore-service", "kvstore-types"]),
     ("kvstore-client", &["kvstore-tls", "kvstore-types"]),
-    ("kvstore", &["kvstore-api", "kvstore-client", "kvstore-service", "kvstore-storage", "kvstore-tls", "kvstore-types"]),
+    (
+        "kvstore",
+        &[
+            "kvstore-api",
+            "kvstore-client",
+            "kvstore-embedded",
+            "kvstore-postgres",
+            "kvstore-service",
+            "kvstore-storage",
+            "kvstore-tls",
+            "kvstore-types",
+        ],
+    ),
     // Tools: they measure and break the server from outside.
     ("kvstore-bench", &["kvstore-types", "kvstore-client", "kvstore-testkit"]),
     ("kvstore-torture", &["kvstore-types", "kvstore-client", "kvstore-testkit"]),
+    ("kvstore-conformance", &["kvstore-embedded", "kvstore-storage", "kvstore-testkit", "kvstore-types"]),
     ("kvstore-testkit", &[]),
     ("kvstore-models", &[]),
 ];
 /// Arrows of tests alone.
 const TEST_ARROWS: &[(&str, &[&str])] = &[
     ("kvstore-net", &["kvstore-tls"]),
-    ("kvstore-storage", &["kvstore-testkit"]),
-    ("kvstore-service", &["kvstore-storage"]),
-    ("kvstore-api", &["kvstore-storage"]),
+    ("kvstore-embedded", &["kvstore-conformance", "kvstore-testkit"]),
+    ("kvstore-postgres", &["kvstore-conformance", "kvstore-embedded", "kvstore-testkit"]),
+    ("kvstore-service", &["kvstore-embedded"]),
+    ("kvstore-api", &["kvstore-embedded", "kvstore-storage"]),
     ("kvstore", &["kvstore-testkit"]),
 ];
 
 const HTTP_CRATES: &[&str] =
     &["axum", "axum-server", "http", "http-body", "http-body-util", "hyper", "hyper-util", "reqwest", "tower", "tower-http", "utoipa"];
 const KNOW_HTTP: &[&str] = &["kvstore-api", "kvstore-client", "kvstore-bench", "kvstore-torture"];
-const KNOW_ROCKSDB: &[&str] = &["kvstore-storage", "kvstore-bench"];
-const READ_ENVIRONMENT: &[&str] = &["server", "bench", "torture", "testkit"];
+const KNOW_ROCKSDB: &[&str] = &["kvstore-embedded", "kvstore-bench"];
+const READ_ENVIRONMENT: &[&str] = &["crates/server/", "tools/"];
+/// The crates with backends, each with an `open.rs`.
+const DEPLOYMENTS: [&str; 2] = ["crates/embedded", "crates/postgres"];
 
 /// Files that may be longer than the limit, each with its reason.
 const LONG_FILES: &[(&str, &str)] = &[];
@@ -60,12 +78,8 @@ fn manifest(path: &Path) -> Value {
 
 /// The folders of the crates, each with its manifest.
 pub(crate) fn crates() -> Vec<(PathBuf, Value)> {
-    let members = manifest(&root().join("Cargo.toml")).pointer("/workspace/members").and_then(Value::as_array).expect("members").clone();
-    let folders = members.iter().map(|member| root().join(member.as_str().expect("a path")));
-    let crates: Vec<_> = folders.map(|folder| (folder.clone(), manifest(&folder.join("Cargo.toml")))).collect();
-    let on_disk = std::fs::read_dir(root().join("crates")).expect("crates").count();
-    assert_eq!(crates.len(), on_disk, "a folder under crates/ is not a member of the workspace");
-    crates
+    let entries = ["crates", "tools"].into_iter().flat_map(|parent| std::fs::read_dir(root().join(parent)).expect("a folder of crates"));
+    entries.map(|entry| entry.expect("an entry").path()).map(|folder| (folder.clone(), manifest(&folder.join("Cargo.toml")))).collect()
 }
 
 fn name(manifest: &Value) -> &str {
@@ -143,21 +157,21 @@ fn only_the_api_the_client_and_the_tools_know_http() {
 }
 
 #[test]
-fn only_storage_and_the_benchmarks_peer_know_rocksdb() {
+fn only_the_embedded_store_and_the_benchmarks_peer_know_rocksdb() {
     let know: Vec<_> = crates()
         .iter()
         .filter(|(_, manifest)| dependencies(manifest, ALL).contains("rocksdb"))
         .map(|(_, manifest)| name(manifest).to_owned())
         .collect();
-    assert!(know.contains(&"kvstore-storage".to_owned()), "the search is broken: storage does depend on rocksdb");
-    none(know.into_iter().filter(|name| !KNOW_ROCKSDB.contains(&name.as_str())).collect(), "RocksDB belongs to storage");
+    assert!(know.contains(&"kvstore-embedded".to_owned()), "the search is broken: embedded does depend on rocksdb");
+    none(know.into_iter().filter(|name| !KNOW_ROCKSDB.contains(&name.as_str())).collect(), "RocksDB belongs to embedded");
 }
 
 #[test]
 fn only_the_binary_and_the_tools_read_the_environment() {
     let mut faults = Vec::new();
     for (path, source) in sources("src") {
-        if READ_ENVIRONMENT.iter().any(|name| path.starts_with(&format!("crates/{name}/"))) {
+        if READ_ENVIRONMENT.iter().any(|folder| path.starts_with(folder)) {
             continue;
         }
         for part in ["std::env", "env::var", "env::args"] {
@@ -183,16 +197,23 @@ fn only_open_names_a_backend() {
     let mut faults = Vec::new();
     let mut opened = 0;
     for (path, source) in sources("src") {
-        let backend = ["crates/storage/src/embedded/rocksdb", "crates/storage/src/embedded/memory", "crates/storage/src/postgres"]
-            .iter()
-            .any(|own| path.starts_with(own));
+        let backend = [
+            "crates/embedded/src/rocksdb",
+            "crates/embedded/src/durable",
+            "crates/embedded/src/data_dir",
+            "crates/embedded/src/write_back",
+            "crates/embedded/src/memory",
+            "crates/postgres/src/database",
+        ]
+        .iter()
+        .any(|own| path.starts_with(own));
         // The benchmark's peer is RocksDB itself, not our backend; unit tests may name what they want.
-        if backend || path.starts_with("crates/bench/") || path.ends_with("/tests.rs") {
+        if backend || path.starts_with("tools/bench/") || path.ends_with("/tests.rs") {
             continue;
         }
-        for part in ["RocksEngine", "MemoryEngine", "PostgresStore", "rocksdb::", "memory::", " postgres::{self"] {
+        for part in ["RocksEngine", "MemoryEngine", "PostgresStore", "rocksdb::", "memory::"] {
             let found = code_lines(&source, part).map(|(at, line)| format!("{path}:{at}: {line}"));
-            if path == "crates/storage/src/open.rs" {
+            if DEPLOYMENTS.iter().any(|folder| path == format!("{folder}/src/open.rs")) {
                 opened += found.count();
             } else {
                 faults.extend(found);
@@ -205,13 +226,14 @@ fn only_open_names_a_backend() {
 
 #[test]
 fn every_way_to_open_a_store_runs_the_suite() {
-    let open = read(&root().join("crates/storage/src/open.rs"));
+    let open = DEPLOYMENTS.map(|folder| read(&root().join(folder).join("src/open.rs"))).concat();
     let ways: Vec<_> = open
         .lines()
         .filter_map(|line| line.trim().replace("pub async fn", "pub fn").strip_prefix("pub fn open_")?.split('(').next().map(str::to_owned))
         .collect();
     assert!(ways.len() >= 6, "open.rs opens {ways:?}");
-    let tests: String = rust_files(&root().join("crates/storage/tests")).iter().map(|path| read(path)).collect();
+    let tests: String =
+        DEPLOYMENTS.iter().flat_map(|folder| rust_files(&root().join(folder).join("tests"))).map(|path| read(&path)).collect();
     none(
         ways.iter().filter(|way| !tests.contains(&format!("open_{way}"))).map(ToString::to_string).collect(),
         "backends that the suite does not open",

@@ -1,6 +1,6 @@
 //! What a check of stored data finds, and how it tells: the form that reports have, whatever engine wrote the data.
 
-use crate::embedded::engine::Position;
+use crate::position::Position;
 
 /// Something that is not as it must be.
 #[derive(Debug, Clone, PartialEq, Eq)]

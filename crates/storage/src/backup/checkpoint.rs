@@ -11,17 +11,7 @@ use std::{
 
 use kvstore_types::backup::BackupFile;
 
-use crate::{
-    embedded::{
-        disk::file_system::takes_links,
-        engine::{Engine, Position},
-    },
-    error::{EngineError, StoreError},
-    private_dir::create_private_dir,
-};
-
-const NO_LINKS: &str =
-    "the file system of the data directory has no hard links, which a backup is made with; `kvstore export` writes all entries to a file";
+use crate::{error::StoreError, position::Position, private_dir::create_private_dir};
 
 /// A copy of a store's contents.
 #[derive(Debug)]
@@ -33,22 +23,16 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Makes one. Blocks while the engine writes what it only has in memory.
-    pub(crate) fn make(engine: &impl Engine) -> Result<Self, StoreError> {
-        let (Some(folder), Some(identity)) = (engine.checkpoints(), engine.identity()) else {
-            return Err(StoreError::NotSupported("this store has no files to copy"));
-        };
+    /// Makes one in `folder`. `write` is given a path that does not exist yet, and returns a position that its copy has reached.
+    ///
+    /// # Errors
+    /// Those of `write`, or [`StoreError::Checkpoint`].
+    pub fn make(folder: &Path, identity: String, write: impl FnOnce(&Path) -> Result<Position, StoreError>) -> Result<Self, StoreError> {
         let failed = |error: &dyn std::fmt::Display| StoreError::Checkpoint(error.to_string());
-        create_private_dir(&folder).map_err(|error| failed(&error))?;
+        create_private_dir(folder).map_err(|error| failed(&error))?;
         let name = getrandom::u64().map_err(|error| failed(&error))?;
         let dir = Removed(folder.join(format!("{name:016x}")));
-        // Asked before: what was applied up to here is in the copy, and some of what comes now may be.
-        let position = engine.position();
-        engine.checkpoint(&dir.0).map_err(|error| match error {
-            EngineError::Damaged(detail) => StoreError::Damaged(detail),
-            _ if !takes_links(&folder) => StoreError::NotSupported(NO_LINKS),
-            error => failed(&error),
-        })?;
+        let position = write(&dir.0)?;
         let files = list(&dir.0).map_err(|error| failed(&error))?;
         Ok(Self { dir, identity, position, files })
     }

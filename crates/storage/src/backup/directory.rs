@@ -157,7 +157,7 @@ impl BackupDir {
     ///
     /// # Errors
     /// A file is not as it was written, or can't be read or copied.
-    pub(crate) fn copy_to(&self, target: &Path, progress: &mut dyn FnMut(u64)) -> Result<(), BackupError> {
+    pub fn copy_to(&self, target: &Path, progress: &mut dyn FnMut(u64)) -> Result<(), BackupError> {
         for file in &self.manifest.files {
             let path = target.join(&file.name);
             let failed = |source| BackupError::Write { path: path.clone(), source };

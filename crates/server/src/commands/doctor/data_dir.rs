@@ -2,7 +2,8 @@
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
-use kvstore_storage::{OpenError, identify};
+use kvstore_embedded::identify;
+use kvstore_storage::OpenError;
 use rustix::{
     fs::{Access, AtFlags, CWD, accessat, statfs},
     process::geteuid,

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use kvstore_storage::{Clock, DatabaseFacts, SystemClock};
+use kvstore_postgres::DatabaseFacts;
+use kvstore_storage::{Clock, SystemClock};
 
 use super::diagnosis::Diagnosis;
 use crate::{

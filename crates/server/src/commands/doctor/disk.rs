@@ -9,7 +9,7 @@ use std::{
 };
 
 use indicatif::BinaryBytes;
-use kvstore_storage::trims_at_once;
+use kvstore_embedded::trims_at_once;
 use rustix::{
     fs::{OFlags, statfs, statvfs},
     io::Errno,

@@ -1,7 +1,7 @@
 //! Redis, where `REDIS_URL` names one: it can be away, and then costs speed; what it must not be is one that forgets marks.
 
 use indicatif::BinaryBytes;
-use kvstore_storage::RedisFacts;
+use kvstore_postgres::RedisFacts;
 
 use super::diagnosis::Diagnosis;
 use crate::{app, settings::Settings};

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use kvstore_storage::DATA_FORMAT;
+use kvstore_embedded::DATA_FORMAT;
 use kvstore_testkit::Postgres;
 use rustix::process::Signal;
 use tempfile::TempDir;

@@ -12,7 +12,9 @@ use std::{
     sync::Arc,
 };
 
-use kvstore_storage::{Clock, DATA_FORMAT, EmbeddedConfig, PostgresConfig, Store, open_embedded, open_postgres_at};
+use kvstore_embedded::{DATA_FORMAT, EmbeddedConfig, open_embedded};
+use kvstore_postgres::{PostgresConfig, open_postgres_at};
+use kvstore_storage::{Clock, Store};
 use kvstore_testkit::Postgres;
 use kvstore_types::{Timestamp, backup};
 use tempfile::TempDir;
@@ -109,7 +111,7 @@ fn databases_of_all_schemas_open_whole() {
 /// What is stored in a format must open for as long as there are versions: that needs something that was stored in it.
 #[test]
 fn every_format_has_its_set() {
-    let migrations = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../storage/src/postgres/migrations")).expect("migrations");
+    let migrations = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../postgres/src/database/migrations")).expect("migrations");
     let newest = u32::try_from(migrations.count()).expect("a few");
     let formats = (1..=DATA_FORMAT).map(|format| format!("format-{format}"));
     let wanted = formats.chain((FIRST_SCHEMA..=newest).map(|schema| format!("postgres-{schema}")));

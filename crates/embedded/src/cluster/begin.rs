@@ -1,0 +1,61 @@
+//! A cluster that begins with what one node has: the data of a single node, or what is left of a cluster whose majority is lost.
+
+use std::{fs, path::Path};
+
+use kvstore_storage::OpenError;
+use openraft::BasicNode;
+
+use super::{
+    codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, encode_stored_membership},
+    raft_log::RaftLog,
+    raft_types::{Membership, StoredMembership},
+    replica::Replica,
+    state_machine::StateMachine,
+};
+use crate::log::wal::RecordId;
+
+/// The number by which nodes know each other: the first half of what tells their data from all others.
+pub(crate) fn node_id(identity: &str) -> Result<u64, OpenError> {
+    let id = identity.get(..16).and_then(|half| u64::from_str_radix(half, 16).ok());
+    id.ok_or_else(|| OpenError::Other("its identity is no number".into()))
+}
+
+/// What an engine keeps of a cluster, by names.
+pub(crate) type ClusterMeta = Vec<(String, Vec<u8>)>;
+
+/// What an engine keeps of a cluster that begins with this node alone.
+pub(crate) fn alone(identity: &str, url: &str) -> Result<ClusterMeta, OpenError> {
+    let id = node_id(identity)?;
+    let membership = Membership::new(vec![[id].into()], std::collections::BTreeMap::from([(id, BasicNode::new(url))]));
+    let membership = membership.map_err(|error| OpenError::Other(error.to_string()))?;
+    let membership = encode_stored_membership(&StoredMembership::new(None, membership));
+    let number = cluster_number(std::iter::once(id)).to_be_bytes().to_vec();
+    Ok(vec![(MEMBERSHIP_NAME.to_owned(), membership), (CLUSTER_NAME.to_owned(), number)])
+}
+
+/// Applies entries of a node's log up to before an index, piece by piece.
+pub(crate) fn catch_up(replica: &dyn Replica, log: &RaftLog, state: &StateMachine, end: u64) -> Result<(), OpenError> {
+    let other = |error: String| OpenError::Other(error);
+    loop {
+        let mut piece = log.read_piece(replica.applied().number).map_err(|error| other(error.to_string()))?;
+        piece.retain(|entry| entry.log_id.index < end);
+        if piece.is_empty() {
+            return Ok(());
+        }
+        state.apply_all(&piece).map_err(|error| other(error.to_string()))?;
+    }
+}
+
+/// Gives such a node a cluster of its own, and sets the log aside.
+pub(crate) fn settle_alone(replica: &dyn Replica, meta: ClusterMeta, root: &Path) -> Result<(), OpenError> {
+    let other = |error: String| OpenError::Other(error);
+    let RecordId { number, run } = replica.applied();
+    let mut record = replica.unchanged();
+    record.meta.extend(meta);
+    replica.apply_next(RecordId { number: number + 1, run }, &record).map_err(|error| other(error.to_string()))?;
+    replica.flush().map_err(|error| other(error.to_string()))?;
+    let aside = root.join("damaged");
+    fs::create_dir_all(&aside).map_err(|error| other(error.to_string()))?;
+    let name = format!("raft-{:016x}", getrandom::u64().map_err(|error| other(error.to_string()))?);
+    fs::rename(root.join("raft"), aside.join(name)).map_err(|error| other(error.to_string()))
+}

@@ -1,0 +1,137 @@
+//! Who leads, and the writer of this node while it does.
+//!
+//! A leadership begins with an entry that says nothing: once it is applied here, all older ones are, and what is read of the state is what the
+//! next group is evaluated on. Without that, updates were lost.
+
+use std::{sync::Arc, time::Duration};
+
+use openraft::{ServerState, async_runtime::WatchReceiver as _};
+use tokio::task::JoinHandle;
+
+use super::{leader::Leader, member::Member, replica::Replica};
+use crate::{clock_discipline::Counted, mutant, writer::Writer};
+
+/// A leadership that could not begin is tried again after so long.
+const PAUSE: Duration = Duration::from_millis(50);
+
+impl<E: Replica> Member<E> {
+    /// Notes who leads, until the node stops.
+    pub(super) async fn follow_leader(self: Arc<Self>) {
+        let mut metrics = self.raft.server_metrics();
+        loop {
+            let leader = {
+                let now = metrics.borrow_watched();
+                let term = now.vote.leader_id.term;
+                match now.current_leader {
+                    Some(id) if id == self.id => {
+                        if now.state == ServerState::Leader {
+                            Leader::Here(term)
+                        } else {
+                            Leader::None
+                        }
+                    }
+                    Some(id) => {
+                        now.membership_config.get_node(&id).map_or(Leader::None, |node| Leader::There { id, url: node.addr.clone(), term })
+                    }
+                    None => Leader::None,
+                }
+            };
+            self.leader.send_if_modified(|known| {
+                let is_new = *known != leader;
+                if is_new {
+                    tracing::info!(%leader, "the cluster's leader");
+                    *known = leader;
+                }
+                is_new
+            });
+            tokio::select! {
+                changed = metrics.changed() => if changed.is_err() { return },
+                () = self.stopping.cancelled() => return,
+            }
+        }
+    }
+
+    /// Orders the cluster's writes for as long as this node leads, each time that it does.
+    pub(super) async fn lead(self: Arc<Self>, reclaim_every: Option<Duration>) {
+        let mut leader = self.leader.subscribe();
+        let mut ending: Option<JoinHandle<()>> = None;
+        loop {
+            let term = tokio::select! {
+                leads = leader.wait_for(|leader| matches!(leader, Leader::Here(_))) => match leads.as_deref() {
+                    Ok(Leader::Here(term)) => *term,
+                    _ => return,
+                },
+                () = self.stopping.cancelled() => return,
+            };
+            let is_caught_up = async { self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term) };
+            if !mutant::is("leads-before-it-caught-up") && !is_caught_up.await {
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+            // What the one before was waiting for is decided by now.
+            if let Some(ending) = ending.take() {
+                let _ = ending.await;
+            }
+            self.log.lead(term);
+            let (engine, clock) = (Arc::clone(&self.engine), Arc::clone(&self.clock));
+            let counted = if self.contacts.has_heard_the_time() { Counted::StoreTime } else { Counted::Nothing };
+            let started = tokio::task::spawn_blocking(move || Writer::start(&engine, clock, counted, reclaim_every)).await;
+            let writer = match started {
+                Ok(Ok(writer)) => Arc::new(writer),
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, term, "this node leads the cluster, and can't order writes yet");
+                    tokio::time::sleep(PAUSE).await;
+                    continue;
+                }
+                Err(_) => return,
+            };
+            self.writer.send_replace(Some(Arc::clone(&writer)));
+            tokio::select! {
+                _ = leader.wait_for(|leader| *leader != Leader::Here(term)) => {}
+                _ = writer.committer.failed() => {}
+                () = self.stopping.cancelled() => {}
+            }
+            self.writer.send_replace(None);
+            // Those who use it still hold it; the last of them ends its threads, off the async workers.
+            ending = Some(tokio::spawn(end(writer)));
+        }
+    }
+}
+
+/// How long a stopping leader waits for another one.
+const HAND_OVER_MAX: Duration = Duration::from_millis(500);
+
+impl<E: Replica> Member<E> {
+    /// Has the node lead whose log goes furthest, if this one does.
+    pub(super) async fn hand_over(&self) {
+        let mut metrics = self.raft.metrics();
+        let furthest = {
+            let now = metrics.borrow_watched();
+            let matched = now.replication.iter().flatten().filter(|(id, _)| **id != self.id);
+            let voters: Vec<u64> = now.membership_config.voter_ids().collect();
+            matched.filter(|(id, _)| voters.contains(id)).max_by_key(|(_, matched)| **matched).map(|(id, _)| *id)
+        };
+        let Some(next) = furthest.filter(|_| self.raft.is_leader()) else { return };
+        let handed_over = async {
+            self.raft.trigger().transfer_leader(next).await.ok()?;
+            while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == self.id) {
+                metrics.changed().await.ok()?;
+            }
+            Some(())
+        };
+        if !matches!(tokio::time::timeout(HAND_OVER_MAX, handed_over).await, Ok(Some(()))) {
+            tracing::info!("no other node has taken over the lead yet: the cluster elects one");
+        }
+    }
+}
+
+async fn end<E: Replica>(mut writer: Arc<Writer<E>>) {
+    writer.committer.close();
+    loop {
+        match Arc::try_unwrap(writer) {
+            Ok(last) => return drop(tokio::task::spawn_blocking(move || drop(last)).await),
+            Err(held) => writer = held,
+        }
+        tokio::time::sleep(PAUSE / 10).await;
+    }
+}

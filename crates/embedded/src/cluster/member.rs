@@ -1,0 +1,173 @@
+//! `Member`: a node of a cluster. It applies what the nodes have agreed on, has the leader order its clients' writes, and orders those of all
+//! while it leads itself.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use kvstore_storage::{Budget, Clock, StoreError};
+use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    batch_codec::{Answer, Sent, decode_answer, encode_batch, encode_restore},
+    introduction::{Contacts, Exclusion},
+    leader::Leader,
+    link::CallError,
+    messages::{FAILED, RESTORE, WRITE},
+    peers::{Peers, Purpose},
+    quorum_log::QuorumLog,
+    replica::Replica,
+    snapshot::Snapshots,
+    state_machine::{Raft, StateMachine},
+};
+use crate::{limits::LEADER_WAIT_MS_MAX, mutant, reads::Reads, writer::Writer};
+
+/// How long the answer to a write waits until this node has applied it too.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// Between two tries, where nothing tells that it is time for the next.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) struct Member<E: Replica> {
+    pub(super) id: u64,
+    pub(super) engine: Arc<E>,
+    pub(super) reads: Reads<E>,
+    pub(super) raft: Raft,
+    pub(super) log: Arc<QuorumLog>,
+    pub(super) state: StateMachine,
+    pub(super) peers: Arc<Peers>,
+    pub(super) snapshots: Snapshots,
+    pub(super) contacts: Contacts,
+    /// It counts the time of the cluster: that of its leader.
+    pub(super) clock: Arc<dyn Clock>,
+    /// Memory for what is in flight.
+    pub(super) budget: Budget,
+    pub(super) leader: watch::Sender<Leader>,
+    /// There is one while this node leads.
+    pub(super) writer: watch::Sender<Option<Arc<Writer<E>>>>,
+    pub(super) stopping: CancellationToken,
+    /// Ends the links that others made, once they have had their answers.
+    pub(super) hang_up: CancellationToken,
+    /// The cluster's nodes as they were named when this one was started.
+    pub(super) nodes: Vec<String>,
+}
+
+/// A write that can be tried at one node after the other.
+struct Request<'a, E: Replica, T> {
+    /// Sent twice, it is applied once.
+    is_repeatable: bool,
+    kind: u8,
+    /// Its size, about.
+    bytes: u64,
+    encode: &'a (dyn Fn() -> Bytes + Send + Sync),
+    apply: &'a (dyn Fn(Arc<Writer<E>>) -> BoxFuture<'a, Result<T, StoreError>> + Send + Sync),
+}
+
+impl<E: Replica> Member<E> {
+    /// Has the leader order a batch, wherever it is.
+    pub(crate) async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+        let request = Request {
+            is_repeatable: batch.idempotency().is_some(),
+            kind: WRITE,
+            bytes: batch.weight() as u64,
+            encode: &|| encode_batch(&batch),
+            apply: &|writer| Box::pin(async { self.write_here(writer, Arc::clone(&batch)).await }),
+        };
+        self.submit(request).await
+    }
+
+    /// The same for entries that are restored: those that are there already are not written again.
+    pub(crate) async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        let request = Request {
+            is_repeatable: true,
+            kind: RESTORE,
+            bytes: batch.weight() as u64,
+            encode: &|| encode_restore(&batch),
+            apply: &|writer| Box::pin(async { self.restore_here(writer, Arc::clone(&batch)).await }),
+        };
+        self.submit(request).await
+    }
+
+    pub(super) async fn write_here(&self, writer: Arc<Writer<E>>, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+        writer.write(batch, &self.reads).await
+    }
+
+    pub(super) async fn restore_here(&self, writer: Arc<Writer<E>>, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        writer.restore(batch).await
+    }
+
+    async fn submit<T: Sent>(&self, request: Request<'_, E, T>) -> Result<T, StoreError> {
+        let deadline = Instant::now() + Duration::from_millis(LEADER_WAIT_MS_MAX);
+        let (mut leader, mut writer) = (self.leader.subscribe(), self.writer.subscribe());
+        let mut uncertain = None;
+        loop {
+            if self.stopping.is_cancelled() {
+                return Err(uncertain.unwrap_or(StoreError::Stopping));
+            }
+            if self.is_removed() {
+                return Err(uncertain.unwrap_or_else(|| StoreError::Unavailable(Exclusion::Removed.to_string())));
+            }
+            let at = leader.borrow_and_update().clone();
+            let own = writer.borrow_and_update().clone();
+            let answer = match (at, own) {
+                (Leader::Here(_), Some(writer)) => from_writer((request.apply)(writer).await),
+                (Leader::There { id, url, .. }, _) => self.forward(id, &url, &request).await,
+                _ => Answer::NotLeading,
+            };
+            match answer {
+                Answer::Done(Err(error @ StoreError::Unknown(_))) if request.is_repeatable => uncertain = Some(error),
+                // That a repeat was not applied says nothing of the first try.
+                Answer::Done(Err(error)) if error.is_retryable() => return Err(uncertain.unwrap_or(error)),
+                Answer::Done(done) => return done,
+                Answer::NotLeading => {}
+            }
+            if Instant::now() >= deadline {
+                return Err(uncertain.unwrap_or_else(|| StoreError::Unavailable("the cluster has no leader".into())));
+            }
+            tokio::select! {
+                _ = leader.changed() => {}
+                _ = writer.changed() => {}
+                () = tokio::time::sleep(RETRY_PAUSE) => {}
+            }
+        }
+    }
+
+    async fn forward<T: Sent>(&self, id: u64, url: &str, request: &Request<'_, E, T>) -> Answer<T> {
+        let Some(_room) = self.budget.reserve(request.bytes) else {
+            return Answer::Done(Err(StoreError::Overloaded("there is no memory to send the write to the cluster's leader")));
+        };
+        match self.peers.call(id, url, Purpose::Writes, request.kind, (request.encode)()).await {
+            // The leader could not read the call, and has done nothing: it has an older version, which lacks this form of write.
+            Ok(answer) if answer.kind == FAILED => {
+                let reason = String::from_utf8_lossy(&answer.body);
+                Answer::Done(Err(StoreError::Unavailable(format!(
+                    "the cluster's leader can't do this until it has this version: {reason}"
+                ))))
+            }
+            Ok(answer) => match decode_answer(answer.body) {
+                Ok((answer, applied)) => {
+                    // So that the client finds here what it wrote here, also by reads that ask no other node.
+                    let mut here = self.state.applied();
+                    let _ = timeout(CATCH_UP_MAX, here.wait_for(|here| *here >= applied)).await;
+                    answer
+                }
+                Err(error) => Answer::Done(Err(StoreError::Unknown(format!("the leader's answer: {error}")))),
+            },
+            Err(CallError::NotSent(_)) => Answer::NotLeading,
+            Err(CallError::Lost) if mutant::is("errors-mean-not-applied") => Answer::NotLeading,
+            Err(error @ CallError::Lost) => Answer::Done(Err(StoreError::Unknown(format!("the leader: {error}")))),
+        }
+    }
+}
+
+/// What a writer refuses since it is ending was not applied, and may go elsewhere.
+pub(super) fn from_writer<T>(done: Result<T, StoreError>) -> Answer<T> {
+    match done {
+        Err(StoreError::Unavailable(_) | StoreError::Stopping) => Answer::NotLeading,
+        done => Answer::Done(done),
+    }
+}

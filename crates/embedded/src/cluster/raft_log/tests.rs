@@ -1,0 +1,135 @@
+//! The log as the Raft library expects it, and what comes back after a restart.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use kvstore_storage::{Budget, MemoryPlan};
+use kvstore_types::FeedCursor;
+use openraft::{
+    EntryPayload, RaftLogReader as _,
+    entry::RaftEntry as _,
+    storage::RaftLogStorageExt as _,
+    testing::log::{StoreBuilder, Suite},
+};
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    cluster::{
+        quorum_log::QuorumLog,
+        raft_types::{Entry, Types, log_id},
+        state_machine::StateMachine,
+    },
+    config::EmbeddedConfig,
+    durable::RocksEngine,
+    log::change_feed::ChangeFeed,
+};
+
+const IDENTITY: &str = "0123456789abcdef0123456789abcdef";
+
+fn open(dir: &Path) -> RaftLog {
+    RaftLog::open(dir, IDENTITY, None, ChangesKept::default()).expect("a log")
+}
+
+fn blanks(term: u64, range: std::ops::Range<u64>) -> Vec<Entry> {
+    range.map(|index| Entry::new(log_id(term, index), EntryPayload::Blank)).collect()
+}
+
+async fn terms(log: &mut RaftLog) -> Vec<(u64, u64)> {
+    let entries = log.try_get_log_entries(0..1_000).await.expect("readable");
+    entries.iter().map(|entry| (entry.log_id.leader_id.term, entry.log_id.index)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_was_truncated_does_not_come_back() {
+    use openraft::storage::RaftLogStorage as _;
+
+    let dir = TempDir::new().expect("a directory");
+    let mut log = open(dir.path());
+    log.blocking_append(blanks(1, 0..10)).await.expect("written");
+    log.truncate_after(Some(log_id(1, 4))).await.expect("truncated");
+    log.blocking_append(blanks(2, 5..8)).await.expect("written");
+    let expected = [(1, 0), (1, 1), (1, 2), (1, 3), (1, 4), (2, 5), (2, 6), (2, 7)];
+    assert_eq!(terms(&mut log).await, expected);
+    drop(log);
+    let mut log = reopened(dir.path()).await;
+    assert_eq!(terms(&mut log).await, expected, "after a restart");
+    log.purge(log_id(1, 3)).await.expect("purged");
+    assert_eq!(terms(&mut log).await, expected[4..], "after entries were purged");
+}
+
+/// The last record was cut off as one that nobody had been answered for, and with it a write that two of three nodes had acknowledged.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_whose_last_record_is_damaged_or_whose_mark_is_missing_is_refused() {
+    let refused = |dir: &Path| match RaftLog::open(dir, IDENTITY, None, ChangesKept::default()) {
+        Err(error) => error.to_string(),
+        Ok(_) => panic!("it was opened"),
+    };
+    let dir = TempDir::new().expect("a directory");
+    let mut log = open(dir.path());
+    log.blocking_append(blanks(1, 0..3)).await.expect("written");
+    log.blocking_append(blanks(1, 3..4)).await.expect("written");
+    drop(log);
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    let files = std::fs::read_dir(dir.path()).expect("a directory").map(|file| file.expect("a file").path());
+    let newest = files.filter(|file| file.extension().is_some_and(|extension| extension == "log")).max().expect("a log file");
+    let sound = std::fs::read(&newest).expect("readable");
+    let mut damaged = sound.clone();
+    *damaged.iter_mut().rfind(|byte| **byte != 0).expect("a record") ^= 1;
+    std::fs::write(&newest, &damaged).expect("writable");
+    assert!(refused(dir.path()).contains("ends before"));
+    std::fs::write(&newest, &sound).expect("writable");
+    assert_eq!(terms(&mut open(dir.path())).await.len(), 4);
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    std::fs::remove_file(dir.path().join("MARK")).expect("removable");
+    assert!(refused(dir.path()).contains("is missing"));
+}
+
+/// The log's thread ends a moment after its last handle.
+async fn reopened(dir: &Path) -> RaftLog {
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    open(dir)
+}
+
+struct Builder(AtomicUsize, TempDir);
+
+impl StoreBuilder<Types, RaftLog, StateMachine> for Builder {
+    async fn build(&self) -> Result<((), RaftLog, StateMachine), openraft::StorageError<Types>> {
+        let dir = self.1.path().join(self.0.fetch_add(1, Ordering::Relaxed).to_string());
+        let (mut log, config) = (None, EmbeddedConfig { memory: MemoryPlan::from_mb(64), ..EmbeddedConfig::new(&dir) });
+        let engine = RocksEngine::open_member(&config, &mut |of| {
+            let opened = open(&of.root.join("raft"));
+            let feed = Arc::new(ChangeFeed::new(Arc::new(opened.clone()), FeedCursor::default(), Budget::default()));
+            log = Some((opened.clone(), Arc::clone(&feed)));
+            Ok(Arc::new(QuorumLog::new(feed, opened, Arc::default())))
+        });
+        let (log, feed) = log.expect("it was opened");
+        let state = StateMachine::new(Arc::new(engine.expect("an engine")), feed, Arc::default()).expect("a state machine");
+        Ok(((), log, state))
+    }
+}
+
+#[test]
+fn the_suite_of_the_raft_library_passes() {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
+    let builder = Builder(AtomicUsize::new(0), TempDir::new().expect("a directory"));
+    runtime.block_on(async { tokio::spawn(async move { Suite::test_store(&builder).await }).await }).expect("no panic").expect("it passes");
+}
+
+/// Files from before a snapshot were taken for the oldest ones that are needed, and the log grew until the disk was full.
+#[tokio::test(flavor = "multi_thread")]
+async fn files_from_before_a_snapshot_do_not_keep_later_ones() {
+    use openraft::storage::RaftLogStorage as _;
+
+    let dir = TempDir::new().expect("a directory");
+    // Each start begins a file.
+    open(dir.path()).blocking_append(blanks(1, 0..3)).await.expect("written");
+    let mut log = reopened(dir.path()).await;
+    log.purge(log_id(1, 100)).await.expect("purged");
+    log.blocking_append(blanks(1, 101..104)).await.expect("written");
+    drop(log);
+    for restart in 0..2 {
+        let mut log = reopened(dir.path()).await;
+        log.blocking_append(blanks(1, 104 + restart..105 + restart)).await.expect("written");
+        assert_eq!(log.shared.contents.lock().last_of_first_file(), Some(103), "what can be purged next, after restart {restart}");
+    }
+}

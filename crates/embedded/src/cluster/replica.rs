@@ -1,0 +1,51 @@
+//! `Replica`: an engine whose log other nodes share.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use kvstore_storage::EngineError;
+use kvstore_types::Timestamp;
+
+use crate::{
+    engine::Engine,
+    log::{commit_record::CommitRecord, wal::RecordId},
+};
+
+/// An engine that applies what a quorum has committed.
+pub(crate) trait Replica: Engine {
+    /// The last record that was applied.
+    fn applied(&self) -> RecordId;
+
+    /// A record that changes nothing where it is applied next.
+    fn unchanged(&self) -> CommitRecord;
+
+    /// Applies the next record. Where the disk has no room for it, it waits.
+    ///
+    /// # Errors
+    /// [`EngineError::Write`]: only another start can apply it.
+    fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError>;
+
+    /// When the next entry expires after this time, if one does.
+    ///
+    /// # Errors
+    /// A read failed.
+    fn next_expiry(&self, after: Timestamp) -> Result<Option<Timestamp>, EngineError>;
+
+    /// The last record that no restart needs from the log: it is in tables.
+    ///
+    /// # Errors
+    /// A read failed.
+    fn persisted(&self) -> Result<RecordId, EngineError>;
+
+    /// The last record that a copy of the contents has, and a value that a group carried.
+    ///
+    /// # Errors
+    /// It can't be opened.
+    fn look_into(&self, copy: &Path, name: &str) -> Result<(RecordId, Option<Bytes>), EngineError>;
+
+    /// Takes over a copy of another node's contents, which lies in the data directory.
+    ///
+    /// # Errors
+    /// It can't be opened, or the switch can't be saved.
+    fn install(&self, copy: &Path) -> Result<(), EngineError>;
+}

@@ -1,0 +1,234 @@
+//! The state machine of Raft: applies committed entries to this node's engine, in their order and nowhere else.
+
+use std::{io, sync::Arc};
+
+use futures_util::{Stream, StreamExt as _};
+use kvstore_storage::EngineError;
+use kvstore_types::Timestamp;
+use openraft::{
+    EntryPayload, OptionalSend, RaftSnapshotBuilder,
+    storage::{EntryResponder, RaftStateMachine},
+};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::{
+    codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_cluster_number, decode_stored_membership, encode_stored_membership},
+    proposals::Proposals,
+    raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
+    replica::Replica,
+    snapshot::{Snapshot, SnapshotData, Snapshots},
+};
+use crate::{
+    log::{change_feed::ChangeFeed, commit_record::CommitRecord, wal::LogOffset},
+    mutant,
+};
+
+/// This node's part in Raft.
+pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+
+const NEVER: Timestamp = Timestamp::from_micros(i64::MAX);
+
+/// Cheap to clone; clones are the same state.
+#[derive(Clone)]
+pub(crate) struct StateMachine(Arc<Shared>);
+
+struct Shared {
+    replica: Arc<dyn Replica>,
+    snapshots: Snapshots,
+    feed: Arc<ChangeFeed>,
+    proposals: Arc<Proposals>,
+    membership: Mutex<StoredMembership>,
+    /// How many entries are applied.
+    applied: watch::Sender<u64>,
+    /// Why nothing can be applied any more, if that is so.
+    failure: watch::Sender<Option<String>>,
+    /// When the next entry expires that readers still see, in microseconds.
+    next_expiry: Mutex<Timestamp>,
+}
+
+impl StateMachine {
+    /// # Errors
+    /// What the engine keeps of the cluster can't be read.
+    pub(crate) fn new(replica: Arc<dyn Replica>, feed: Arc<ChangeFeed>, proposals: Arc<Proposals>) -> Result<Self, EngineError> {
+        let membership = replica.meta(MEMBERSHIP_NAME)?.map(|bytes| decode_stored_membership(&bytes)).transpose()?.unwrap_or_default();
+        if let Some(number) = replica.meta(CLUSTER_NAME)? {
+            feed.belongs_to(decode_cluster_number(&number)?);
+        }
+        let (applied, failure) = (watch::Sender::new(replica.applied().number), watch::Sender::new(None));
+        let next_expiry = Mutex::new(next_expiry(&*replica)?);
+        Ok(Self(Arc::new(Shared {
+            snapshots: Snapshots::new(Arc::clone(&replica)),
+            replica,
+            feed,
+            proposals,
+            membership: Mutex::new(membership),
+            applied,
+            failure,
+            next_expiry,
+        })))
+    }
+
+    /// How many entries are applied.
+    pub(crate) fn applied(&self) -> watch::Receiver<u64> {
+        self.0.applied.subscribe()
+    }
+
+    /// Why nothing can be applied any more, once that is so.
+    pub(crate) fn failure(&self) -> watch::Receiver<Option<String>> {
+        self.0.failure.subscribe()
+    }
+
+    /// Notes that this node can't go on.
+    pub(crate) fn fail(&self, reason: String) {
+        self.0.failure.send_if_modified(|known| {
+            let is_first = known.is_none();
+            if is_first {
+                *known = Some(reason);
+            }
+            is_first
+        });
+    }
+
+    /// When the next entry expires that readers still see.
+    pub(crate) fn next_expiry(&self) -> Timestamp {
+        *self.0.next_expiry.lock()
+    }
+
+    /// Applies entries that nobody else may have: of a node that goes on alone.
+    pub(crate) fn apply_all(&self, entries: &[Entry]) -> Result<(), EngineError> {
+        entries.iter().try_for_each(|entry| self.0.apply(entry))
+    }
+
+    /// Where the others reach a node.
+    pub(crate) fn url_of(&self, id: u64) -> Option<String> {
+        self.0.membership.lock().membership().get_node(&id).map(|node| node.addr.clone())
+    }
+
+    fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta { last_log_id: entry_id(self.0.replica.applied()), last_membership: self.0.membership.lock().clone() }
+    }
+}
+
+fn next_expiry(replica: &dyn Replica) -> Result<Timestamp, EngineError> {
+    Ok(replica.next_expiry(replica.position().stamp)?.unwrap_or(NEVER))
+}
+
+impl Shared {
+    fn apply(&self, entry: &Entry) -> Result<(), EngineError> {
+        let (id, term) = (record_id(&entry.log_id), entry.log_id.leader_id.term);
+        self.proposals.reached(term);
+        let before = self.replica.position();
+        match &entry.payload {
+            EntryPayload::Normal(proposal) if proposal.evaluated_on == before => {
+                if mutant::is("leader-misses-a-change") && self.proposals.is_waiting() && id.number % 100 == 0 {
+                    self.replica.apply_next(id, &CommitRecord { keys: Vec::new(), ..(*proposal.record).clone() })?;
+                } else {
+                    self.replica.apply_next(id, &proposal.record)?;
+                }
+                self.feed.publish(id, &proposal.record, LogOffset::default());
+            }
+            payload => {
+                let mut unchanged = self.replica.unchanged();
+                if let EntryPayload::Membership(membership) = payload {
+                    let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
+                    unchanged.meta.push((MEMBERSHIP_NAME.to_owned(), encode_stored_membership(&stored)));
+                    if self.replica.meta(CLUSTER_NAME)?.is_none() {
+                        let number = cluster_number(membership.voter_ids());
+                        unchanged.meta.push((CLUSTER_NAME.to_owned(), number.to_be_bytes().to_vec()));
+                        self.feed.belongs_to(number);
+                    }
+                    *self.membership.lock() = stored;
+                } else if let EntryPayload::Normal(proposal) = payload {
+                    metrics::counter!("kvstore_cluster_misplaced_total").increment(1);
+                    tracing::error!(index = entry.log_id.index, term, %proposal, "an entry of the cluster's log was decided on another state, and changes nothing");
+                }
+                self.replica.apply_next(id, &unchanged)?;
+                self.feed.publish(id, &unchanged, LogOffset::default());
+            }
+        }
+        self.follow_expiry(entry)?;
+        self.applied.send_replace(id.number);
+        if let EntryPayload::Normal(proposal) = &entry.payload {
+            self.proposals.decided(term, proposal.evaluated_on, proposal.evaluated_on == before);
+        }
+        Ok(())
+    }
+
+    fn follow_expiry(&self, entry: &Entry) -> Result<(), EngineError> {
+        let mut next = self.next_expiry.lock();
+        if self.replica.position().stamp >= *next {
+            *next = next_expiry(&*self.replica)?;
+        } else if let EntryPayload::Normal(proposal) = &entry.payload {
+            *next = (*next).min(proposal.record.first_expiry().unwrap_or(NEVER));
+        }
+        Ok(())
+    }
+}
+
+fn failed(error: &EngineError) -> io::Error {
+    io::Error::other(error.to_string())
+}
+
+impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        let SnapshotMeta { last_log_id, last_membership } = self.meta();
+        Ok((last_log_id, last_membership))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
+    {
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            // It may wait for the disk.
+            tokio::task::block_in_place(|| self.0.apply(&entry)).map_err(|error| {
+                self.fail(error.to_string());
+                failed(&error)
+            })?;
+            if let Some(responder) = responder {
+                responder.send(());
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
+        let shared = &self.0;
+        tokio::task::block_in_place(|| match snapshot {
+            SnapshotData::Received(copy) => shared.replica.install(&copy).map_err(|error| failed(&error)),
+            SnapshotData::Live(node) => shared.replica.install(&node.copy()?.path).map_err(|error| failed(&error)),
+        })?;
+        *shared.membership.lock() = meta.last_membership.clone();
+        *shared.next_expiry.lock() = next_expiry(&*shared.replica).map_err(|error| failed(&error))?;
+        shared.proposals.replaced();
+        shared.feed.restart(shared.replica.applied());
+        if let Some(number) = shared.replica.meta(CLUSTER_NAME).map_err(|error| failed(&error))? {
+            shared.feed.belongs_to(decode_cluster_number(&number).map_err(io::Error::other)?);
+        }
+        shared.applied.send_replace(shared.replica.applied().number);
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        let meta = self.meta();
+        Ok(meta.last_log_id.is_some().then(|| Snapshot { meta, snapshot: SnapshotData::Live(self.0.snapshots.clone()) }))
+    }
+}
+
+/// A snapshot is what the state is: its files are made once another node needs them.
+impl RaftSnapshotBuilder<Types> for StateMachine {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        Ok(Snapshot { meta: self.meta(), snapshot: SnapshotData::Live(self.0.snapshots.clone()) })
+    }
+}

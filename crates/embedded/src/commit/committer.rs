@@ -1,0 +1,305 @@
+//! Group commit: one thread orders all writes, and makes a group of them durable by one sync.
+//!
+//! The committer drains its queue into a group, has the engine evaluate and write it, then answers every waiter. A batch
+//! that waits leaves the queue once: the committer takes it, or a time-out or a caller that went away withdraws it.
+//! It must not know what an engine is made of, and it never reads the disk for a batch that brought its headers.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use kvstore_storage::{
+    EngineError, StoreError,
+    limits::{COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_WAIT_MS_MAX},
+    metrics::CommitterMetrics,
+};
+use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{oneshot, watch},
+    time::timeout,
+};
+
+use super::{
+    delivery::{Delivery, Waiters},
+    progress::Progress,
+    queue::{Queue, Refused},
+};
+use crate::{
+    engine::{Engine, Proposal},
+    limits::CLOSE_MS_MAX,
+    store_time::StoreTime,
+};
+
+/// The handle by which batches reach the committer's thread.
+pub(crate) struct Committer {
+    queue: Arc<Queue<Job>>,
+    progress: Arc<Progress>,
+    stopping: AtomicBool,
+    /// Items of the batches since they were last asked for.
+    written: Arc<AtomicUsize>,
+    /// Why the store can't go on, once it can't.
+    failure: watch::Receiver<Option<String>>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+    metrics: CommitterMetrics,
+}
+
+enum Job {
+    Write(Pending),
+    Restore(PendingRestore),
+    Task(Task),
+}
+
+/// What has to be done between two groups. An error ends the store.
+pub(crate) type Task = Box<dyn FnOnce() -> Result<(), EngineError> + Send>;
+
+struct Pending {
+    proposal: Proposal,
+    weight: usize,
+    reply: oneshot::Sender<Delivery>,
+}
+
+/// Entries to restore. It goes alone: nothing else is written to a store that is being filled.
+struct PendingRestore {
+    batch: Arc<RestoreBatch>,
+    reply: oneshot::Sender<Result<RestoreOutcome, StoreError>>,
+}
+
+impl Committer {
+    pub(crate) fn start<E: Engine>(engine: Arc<E>, time: Arc<StoreTime>) -> Result<Self, std::io::Error> {
+        let (queue, progress, written) = <(Arc<_>, Arc<_>, Arc<_>)>::default();
+        let (fail, failure) = watch::channel(None);
+        let metrics = CommitterMetrics::default();
+        let worker = Worker {
+            engine,
+            time,
+            queue: Arc::clone(&queue),
+            progress: Arc::clone(&progress),
+            fail,
+            metrics: metrics.clone(),
+            written: Arc::clone(&written),
+        };
+        let thread = std::thread::Builder::new().name("committer".into()).spawn(move || worker.run())?;
+        Ok(Self { queue, progress, stopping: AtomicBool::new(false), written, failure, thread: Mutex::new(Some(thread)), metrics })
+    }
+
+    /// Queues a batch and waits for its outcome.
+    pub(crate) async fn submit(&self, proposal: Proposal) -> Result<Outcome, StoreError> {
+        let (reply, answer) = oneshot::channel();
+        let weight = proposal.weight();
+        self.wait(Job::Write(Pending { proposal, weight, reply }), answer).await?.outcome
+    }
+
+    /// Queues entries to restore and waits for what becomes of them.
+    pub(crate) async fn submit_restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        let (reply, answer) = oneshot::channel();
+        self.wait(Job::Restore(PendingRestore { batch, reply }), answer).await?
+    }
+
+    async fn wait<A>(&self, job: Job, mut answer: oneshot::Receiver<A>) -> Result<A, StoreError> {
+        self.check_open()?;
+        let mut place = self.queue.push(job).map_err(|refused| match refused {
+            Refused::Full => StoreError::Overloaded("too many writes are waiting"),
+            Refused::Closed => self.refusal(),
+        })?;
+        let _waiting = self.metrics.waiting();
+        // Whoever is refused while waiting gets an answer that says so: without any, the committer had taken the job.
+        let broke_off = |_| StoreError::Unknown("the committer stopped".into());
+        match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut answer).await {
+            Ok(answered) => {
+                place.leave();
+                return answered.map_err(broke_off);
+            }
+            Err(_) if place.withdraw() => return Err(StoreError::Overloaded("the write waited too long for its turn")),
+            Err(_) => {}
+        }
+        match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), answer).await {
+            Ok(answered) => answered.map_err(broke_off),
+            Err(_) => Err(StoreError::Unknown("the disk did not answer in time".into())),
+        }
+    }
+
+    fn check_open(&self) -> Result<(), StoreError> {
+        if self.stopping.load(Ordering::Acquire) || self.failure.borrow().is_some() { Err(self.refusal()) } else { Ok(()) }
+    }
+
+    fn refusal(&self) -> StoreError {
+        match self.failure() {
+            Some(reason) => StoreError::Unavailable(reason),
+            None => StoreError::Stopping,
+        }
+    }
+
+    /// Has something done in turn with the writes.
+    pub(crate) fn take_turn(&self, task: Task) -> Result<(), Refused> {
+        self.queue.push(Job::Task(task)).map(|mut place| place.leave())
+    }
+
+    /// How many items were written since this was last asked.
+    pub(crate) fn take_written(&self) -> usize {
+        self.written.swap(0, Ordering::Relaxed)
+    }
+
+    /// Why the store can't go on, if it can't.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.failure.borrow().clone()
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    /// Waits until the store can't go on.
+    pub(crate) async fn failed(&self) -> String {
+        let mut failure = self.failure.clone();
+        let reason = failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
+        match reason {
+            Some(reason) => reason,
+            // The committer ended in order: there will be no failure.
+            None => std::future::pending().await,
+        }
+    }
+
+    pub(crate) fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    /// Takes no more.
+    pub(crate) fn close(&self) {
+        self.stopping.store(true, Ordering::Release);
+        self.queue.close();
+    }
+
+    /// Refuses new batches, lets those that were queued before finish, and ends the thread.
+    ///
+    /// # Errors
+    /// A job does not end, so the thread is left to itself.
+    pub(crate) async fn stop(&self) -> Result<(), StoreError> {
+        self.close();
+        let wait = if self.progress.is_stalled() { 0 } else { CLOSE_MS_MAX };
+        let mut failure = self.failure.clone();
+        // The thread holds the other end until it is done.
+        let ended = timeout(Duration::from_millis(wait), failure.wait_for(|_| false)).await;
+        ended.map(drop).map_err(|_| {
+            drop(self.thread.lock().take());
+            StoreError::Unknown("a write that is under way does not end".into())
+        })
+    }
+
+    /// The same for whoever may block, without a limit. `false` where the thread was left to itself before.
+    pub(crate) fn join(&self) -> bool {
+        self.close();
+        let Some(thread) = self.thread.lock().take() else { return false };
+        if thread.join().is_err() {
+            tracing::error!("the committer panicked");
+        }
+        true
+    }
+}
+
+/// The thread's side.
+struct Worker<E> {
+    engine: Arc<E>,
+    time: Arc<StoreTime>,
+    queue: Arc<Queue<Job>>,
+    progress: Arc<Progress>,
+    metrics: CommitterMetrics,
+    written: Arc<AtomicUsize>,
+    /// Dropped last: whoever waits for the thread's end may open the data again then.
+    fail: watch::Sender<Option<String>>,
+}
+
+impl<E: Engine> Worker<E> {
+    fn run(self) {
+        // A panic inside the engine leaves the outcome of a group open: the store must not go on.
+        let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.serve()));
+        let Err(reason) = ended.unwrap_or_else(|_| Err("the committer panicked".into())) else { return };
+        self.fail.send_replace(Some(reason.clone()));
+        self.queue.close();
+        while let Some(job) = self.queue.next() {
+            job.refuse(StoreError::Unavailable(reason.clone()));
+        }
+    }
+
+    fn serve(&self) -> Result<(), String> {
+        while let Some(job) = self.queue.next() {
+            let _under_way = self.progress.begin();
+            match job {
+                Job::Write(first) => self.commit(self.gather(first))?,
+                Job::Restore(pending) => self.restore(pending)?,
+                Job::Task(task) => task().or_else(|error| go_on_after(&error))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes what is queued, up to the limits of a group.
+    fn gather(&self, first: Pending) -> Vec<Pending> {
+        let mut bytes = first.weight;
+        let mut group = Vec::with_capacity(64);
+        group.push(first);
+        while group.len() < GROUP_BATCHES_MAX {
+            let next = self.queue.next_if(|job| matches!(job, Job::Write(next) if bytes + next.weight <= GROUP_BYTES_MAX));
+            let Some(Job::Write(next)) = next else { break };
+            bytes += next.weight;
+            group.push(next);
+        }
+        group
+    }
+
+    fn commit(&self, group: Vec<Pending>) -> Result<(), String> {
+        self.metrics.group(group.len());
+        self.written.fetch_add(group.iter().map(|pending| pending.proposal.batch.items().len()).sum(), Ordering::Relaxed);
+        let (proposals, replies) = group.into_iter().map(|pending| (pending.proposal, pending.reply)).unzip();
+        let waiters = Waiters { proposals, replies };
+        let applied = self.engine.apply(&waiters.proposals, self.time.begin_group(), &[]);
+        // After a write that failed, store time stands: the group may be found applied at the next start.
+        if !matches!(applied, Err(EngineError::Write(_))) {
+            self.time.end_group(self.engine.position().stamp);
+        }
+        match applied {
+            Ok(outcomes) => {
+                waiters.answer(outcomes.into_iter().map(|outcome| outcome.map_err(StoreError::from)));
+                Ok(())
+            }
+            Err(error) => {
+                waiters.refuse(&error.clone().into());
+                go_on_after(&error)
+            }
+        }
+    }
+
+    fn restore(&self, PendingRestore { batch, reply }: PendingRestore) -> Result<(), String> {
+        let outcome = self.engine.restore(&batch, self.time.clock(), &[]);
+        self.time.reached(self.engine.position().stamp);
+        let go_on = outcome.as_ref().err().map_or(Ok(()), go_on_after);
+        // A caller that went away does not need its answer.
+        let _ = reply.send(outcome.map_err(StoreError::from));
+        go_on
+    }
+}
+
+/// A write or sync that failed leaves something behind that is not known, and another node may have the right to write: after that this
+/// committer must not go on.
+fn go_on_after(error: &EngineError) -> Result<(), String> {
+    if matches!(error, EngineError::Write(_) | EngineError::Deposed) { Err(error.to_string()) } else { Ok(()) }
+}
+
+impl Job {
+    /// Answers whoever waits for a job that was never begun.
+    fn refuse(self, error: StoreError) {
+        // Callers that went away do not need their answer.
+        match self {
+            Self::Write(Pending { proposal, reply, .. }) => {
+                drop(reply.send(Delivery::of(proposal, Err(error))));
+            }
+            Self::Restore(PendingRestore { reply, .. }) => drop(reply.send(Err(error))),
+            Self::Task(_) => {}
+        }
+    }
+}

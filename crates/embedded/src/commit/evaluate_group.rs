@@ -1,0 +1,137 @@
+//! Evaluating a group: each batch against what is stored and what the group changed before it. What it did is committed as a whole.
+
+use foldhash::HashMap;
+use kvstore_storage::{EngineError, Position};
+use kvstore_types::{Change, Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Timestamp, Value, evaluate, next_stamp};
+
+use super::recent_changes::RecentChanges;
+use crate::{
+    engine::{PrefetchedHeaders, Proposal},
+    log::commit_record::{After, CommitRecord, KeyChange, RequestChange, Stored, is_out_of_line, request_bytes},
+    state::State,
+};
+
+type Outcomes = Vec<Result<Outcome, EngineError>>;
+
+/// What a group came to.
+pub(crate) struct Evaluated {
+    /// An outcome for each batch, in their order.
+    pub(crate) outcomes: Outcomes,
+    /// What all of them changed.
+    pub(crate) record: CommitRecord,
+    /// The latest time at which one of them was decided.
+    pub(crate) decided_at: Timestamp,
+}
+
+/// Decides each batch in turn.
+pub(crate) fn evaluate_group<S: State>(state: &S, proposals: &[Proposal], proposed: Timestamp, meta: &[(&str, &[u8])]) -> Evaluated {
+    let mut group = Group::new(state, meta);
+    let items = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
+    group.places.reserve(items);
+    group.record.keys.reserve(items);
+    let outcomes: Outcomes = proposals.iter().map(|proposal| group.add(proposal, proposed)).collect();
+    if proposals.is_empty() {
+        group.record.position.stamp = group.record.position.stamp.max(proposed);
+    }
+    Evaluated { outcomes, record: group.record, decided_at: group.decided_at }
+}
+
+/// Values that a group carries, as a record holds them.
+pub(crate) fn carried(meta: &[(&str, &[u8])]) -> Vec<(String, Vec<u8>)> {
+    meta.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec())).collect()
+}
+
+/// A group on its way to the log.
+struct Group<'a, S> {
+    state: &'a S,
+    record: CommitRecord,
+    /// Where the record has the last change of each key.
+    places: HashMap<&'a Key, usize>,
+    requests: HashMap<&'a IdempotencyKey, IdempotencyRecord>,
+    decided_at: Timestamp,
+}
+
+impl<'a, S: State> Group<'a, S> {
+    fn new(state: &'a S, meta: &[(&str, &[u8])]) -> Self {
+        let (position, request_bytes) = (state.position(), state.request_bytes());
+        let record = CommitRecord { position, request_bytes, meta: carried(meta), ..CommitRecord::default() };
+        Self { state, decided_at: position.stamp, record, places: HashMap::default(), requests: HashMap::default() }
+    }
+
+    /// Evaluates a batch and adds what it changes. An error is this batch's alone: nothing of it was added.
+    fn add(&mut self, proposal: &'a Proposal, proposed: Timestamp) -> Result<Outcome, EngineError> {
+        let current = self.current(proposal)?;
+        let key = proposal.batch.idempotency().map(|(key, _)| key);
+        let before = match key {
+            Some(key) => match self.requests.get(key) {
+                Some(record) => Some(record.clone()),
+                None => self.state.request(key)?,
+            },
+            None => None,
+        };
+        let last = self.record.position;
+        let position = Position { revision: last.revision.next(), stamp: next_stamp(last.stamp, proposed) };
+        self.decided_at = position.stamp;
+        let Evaluation { outcome, changes, record } =
+            evaluate(&proposal.batch, &current, |key| self.value(proposal, key), before.as_ref(), position.revision, position.stamp)?;
+        if changes.is_empty() && record.is_none() {
+            return Ok(outcome);
+        }
+        for Change { item, before, after } in changes {
+            let before = before.map(|header| Stored {
+                revision: header.revision,
+                expires_at: header.expires_at,
+                is_out_of_line: is_out_of_line(header.value_len),
+            });
+            self.places.insert(&item.key, self.record.keys.len());
+            let after = after.map_or(After::Deleted(position.revision), |(header, value)| After::Put(header, value));
+            self.record.keys.push(KeyChange { key: item.key.clone(), before, after });
+        }
+        if let (Some(key), Some(record)) = (key, record) {
+            let bytes = |record: &IdempotencyRecord| u64::from(request_bytes(key.as_str(), record.encode().len()));
+            self.record.request_bytes = (self.record.request_bytes + bytes(&record)).saturating_sub(before.as_ref().map_or(0, bytes));
+            let ended = before.map(|before| before.stamp);
+            self.record.requests.push(RequestChange::Kept { key: key.clone(), record: record.clone(), ended });
+            self.requests.insert(key, record);
+        }
+        self.record.position = position;
+        Ok(outcome)
+    }
+
+    /// The stored header of each item's key, as the group has left it so far.
+    fn current(&self, proposal: &'a Proposal) -> Result<Vec<Option<Header>>, EngineError> {
+        let recent = self.state.recent_changes();
+        let items = proposal.batch.items().iter().enumerate();
+        items
+            .map(|(index, item)| {
+                if let Some(after) = self.changed(&item.key) {
+                    return Ok(if let After::Put(header, _) = after { Some(*header) } else { None });
+                }
+                let prefetched = self.prefetched(proposal, &item.key, &recent).and_then(|prefetched| prefetched.headers.get(index));
+                // What changed since then is still in memory, mostly.
+                prefetched.map_or_else(|| self.state.header(&item.key), |header| Ok(*header))
+            })
+            .collect()
+    }
+
+    /// The value under a key, as the group has left it so far.
+    fn value(&self, proposal: &Proposal, key: &Key) -> Result<Value, EngineError> {
+        if let Some(After::Put(_, value)) = self.changed(key) {
+            return Ok(value.clone());
+        }
+        let prefetched = self.prefetched(proposal, key, &self.state.recent_changes()).and_then(|prefetched| prefetched.values.get(key));
+        prefetched.map_or_else(|| self.state.value(key), |value| Ok(value.clone()))
+    }
+
+    /// What the group has made of a key, if it changed it.
+    fn changed(&self, key: &Key) -> Option<&After> {
+        self.places.get(key).and_then(|place| self.record.keys.get(*place)).map(|change| &change.after)
+    }
+
+    /// What was read before the batch queued, if it still holds for this key.
+    fn prefetched<'b>(&self, proposal: &'b Proposal, key: &Key, recent: &RecentChanges) -> Option<&'b PrefetchedHeaders> {
+        // What was read from contents that have been replaced since says nothing.
+        let is_known = |read: &&PrefetchedHeaders| read.generation == self.state.generation() && recent.unchanged_since(key, read.as_of);
+        proposal.headers.as_ref().filter(is_known)
+    }
+}

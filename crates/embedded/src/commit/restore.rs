@@ -1,0 +1,31 @@
+//! Restoring: entries with all their metadata, in one record, into a store that has seen nothing else.
+
+use kvstore_storage::{EngineError, Position};
+use kvstore_types::{RestoreBatch, RestoreItem, RestoreOutcome, Timestamp, evaluate_restore};
+
+use super::evaluate_group::carried;
+use crate::{
+    log::commit_record::{After, CommitRecord, KeyChange},
+    state::State,
+};
+
+/// Decides a restore, and tells what it changes.
+pub(crate) fn restore<S: State>(
+    state: &S,
+    batch: &RestoreBatch,
+    proposed: Timestamp,
+    meta: &[(&str, &[u8])],
+) -> Result<(RestoreOutcome, CommitRecord), EngineError> {
+    let current: Vec<_> = batch.items().iter().map(|item| state.header(&item.key)).collect::<Result<_, _>>()?;
+    let before = state.position();
+    let done = evaluate_restore(batch, &current, before.revision, before.stamp, proposed);
+    let put = |item: &&RestoreItem| KeyChange { key: item.key.clone(), before: None, after: After::Put(item.header, item.value.clone()) };
+    let record = CommitRecord {
+        position: Position { revision: done.revision, stamp: done.stamp },
+        request_bytes: state.request_bytes(),
+        keys: done.entries.iter().map(put).collect(),
+        meta: carried(meta),
+        ..CommitRecord::default()
+    };
+    Ok((done.outcome, record))
+}

@@ -1,0 +1,127 @@
+//! The file `CURRENT` of a data directory: which of the databases in it is served, and which may be removed.
+//!
+//! ```text
+//! db-000002
+//! removable db-000001
+//! ```
+//!
+//! A database is removed only where this file says so. Any other may be the only copy of what it holds, so where the file is missing,
+//! empty or garbled, nothing is guessed and nothing is removed.
+
+use std::{fs, io, path::Path};
+
+use kvstore_storage::OpenError;
+
+use crate::disk::small_files::write_atomically;
+
+/// The first database.
+pub(super) const FIRST: &str = "db-000001";
+
+/// The name of the file.
+pub(super) const FILE: &str = "CURRENT";
+const REMOVABLE: &str = "removable ";
+const PREFIX: &str = "db-";
+const DIGITS_MIN: usize = 6;
+
+/// What the file says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Current {
+    /// The name of the database that is served.
+    pub(super) database: String,
+    /// Those that were replaced, and copies that were not finished.
+    pub(super) removable: Vec<String>,
+}
+
+impl Current {
+    pub(super) fn first() -> Self {
+        Self { database: FIRST.to_owned(), removable: Vec::new() }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines().map(str::trim_end);
+        let database = lines.next().filter(|name| number(name).is_some())?.to_owned();
+        let removable = lines.map(|line| Some(line.strip_prefix(REMOVABLE).filter(|name| number(name).is_some())?.to_owned()));
+        Some(Self { database, removable: removable.collect::<Option<_>>()? })
+    }
+
+    /// Puts it in the place of what the file said before.
+    pub(super) fn write(&self, root: &Path) -> io::Result<()> {
+        let removable = self.removable.iter().map(|name| format!("{REMOVABLE}{name}\n"));
+        let text: String = std::iter::once(format!("{}\n", self.database)).chain(removable).collect();
+        write_atomically(&root.join(FILE), &text)
+    }
+}
+
+/// Reads the file. `None` where no database was ever served.
+pub(super) fn read(root: &Path) -> Result<Option<Current>, OpenError> {
+    let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
+    let text = match fs::read(root.join(FILE)) {
+        Ok(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => return Err(unusable(error)),
+    };
+    if let Some(current) = text.as_deref().and_then(Current::parse) {
+        return Ok(Some(current));
+    }
+    let databases = databases(root).map_err(unusable)?;
+    // A first start that was cut short leaves its database without this file.
+    if text.is_none() && databases.iter().all(|name| name == FIRST) {
+        return Ok(None);
+    }
+    let state = match text.as_deref().map(str::trim) {
+        None => "is missing",
+        Some("") => "is empty",
+        Some(_) => "does not name a database",
+    };
+    Err(OpenError::Incomplete(refusal(&root.join(FILE), state, &databases)))
+}
+
+fn refusal(path: &Path, state: &str, databases: &[String]) -> String {
+    let path = path.display();
+    let advice = match databases {
+        [] => "There is no database beside it: restore a backup".to_owned(),
+        [only] => format!("If all else in the directory is whole, name the database that is there, and start again: echo {only} >'{path}'"),
+        several => format!("Write the name of the one to serve into it, and start again; there are {}", several.join(", ")),
+    };
+    format!("{path} {state}, so it can't be told which database to serve. Nothing was changed. {advice}")
+}
+
+/// The names of all databases in a data directory, in their order.
+pub(super) fn databases(root: &Path) -> io::Result<Vec<String>> {
+    let names = fs::read_dir(root)?.map(|file| Ok(file?.file_name().into_string().ok())).collect::<io::Result<Vec<_>>>()?;
+    let mut names: Vec<String> = names.into_iter().flatten().filter(|name| number(name).is_some()).collect();
+    names.sort_by_key(|name| number(name));
+    Ok(names)
+}
+
+/// A name that no database has.
+pub(super) fn next_name(root: &Path) -> io::Result<String> {
+    let last = databases(root)?.last().and_then(|name| number(name)).unwrap_or(0);
+    Ok(format!("{PREFIX}{:0DIGITS_MIN$}", last + 1))
+}
+
+fn number(name: &str) -> Option<u64> {
+    let digits = name.strip_prefix(PREFIX)?;
+    let is_number = digits.len() >= DIGITS_MIN && digits.bytes().all(|byte| byte.is_ascii_digit());
+    is_number.then(|| digits.parse().ok())?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_written_is_read_and_nothing_else_is_taken_for_a_name() {
+        let root = tempfile::TempDir::new().expect("a directory");
+        let current = Current { database: "db-000012".into(), removable: vec!["db-000011".into(), "db-000013".into()] };
+        current.write(root.path()).expect("written");
+        assert_eq!(read(root.path()).expect("readable"), Some(current));
+        // A name that was cut off, a path, and a line of something else.
+        for text in ["", "\n", "\0\0\0", "db-00001", "db-", "../db-000001", "/db-000001", "db-000001/..", "db-000001\nelse db-000002"] {
+            fs::write(root.path().join(FILE), text).expect("writable");
+            assert!(matches!(read(root.path()), Err(OpenError::Incomplete(_))), "{text:?} was taken");
+        }
+        fs::write(root.path().join(FILE), "db-000001").expect("writable");
+        assert_eq!(read(root.path()).expect("as an editor may leave it"), Some(Current::first()));
+    }
+}

@@ -1,0 +1,114 @@
+//! Making a data directory from files of another store. Until it is finished it is marked, and no server takes it; after that it is
+//! a store of its own, with an identity that says what it was made from.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use kvstore_storage::{
+    OpenError, create_private_dir,
+    permissions::{Purpose, give_to_owner},
+    shut_out_others,
+};
+
+use super::{
+    current::{Current, FIRST},
+    data_directory::{self, RESTORING},
+    identity, lock,
+    unwritten::is_unwritten,
+};
+use crate::{
+    disk::{
+        reserve,
+        small_files::{remove_if_there, write_atomically},
+    },
+    log::wal::mark::{self, AppliedPosition, HighWaterMark},
+};
+
+/// A data directory in the making. Unless it is finished, what was put there goes with it.
+pub(crate) struct Restoring {
+    root: PathBuf,
+    /// It was made for this, so it goes too.
+    made: bool,
+    finished: bool,
+    _lock: lock::Lock,
+}
+
+impl Restoring {
+    /// Takes a directory that is new or empty, or holds a store without a write, or what a restore that was cut short left there.
+    pub(crate) fn begin(root: &Path) -> Result<Self, OpenError> {
+        let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
+        data_directory::check_permissions(root, Purpose::Serve)?;
+        if holds_data(root).map_err(unusable)? {
+            // Whoever has it open would have to be stopped first: that is the better advice.
+            lock::check_free(root)?;
+            if !is_unwritten(root) {
+                return Err(OpenError::HoldsData(root.to_owned()));
+            }
+        }
+        let made = !root.exists();
+        create_private_dir(root).map_err(unusable)?;
+        let lock = lock::lock(root)?;
+        // Asked again: a server may have filled it between the two.
+        if holds_data(root).map_err(unusable)? && !is_unwritten(root) {
+            return Err(OpenError::HoldsData(root.to_owned()));
+        }
+        shut_out_others(root);
+        let restoring = Self { root: root.to_owned(), made, finished: false, _lock: lock };
+        write_atomically(&root.join(RESTORING), "a restore is under way, or was cut short\n").map_err(unusable)?;
+        // A store that is replaced is one until its identity is gone.
+        remove_if_there(&root.join("IDENTITY")).map_err(unusable)?;
+        reserve::release(root).map_err(unusable)?;
+        let database = restoring.database();
+        if database.exists() {
+            fs::remove_dir_all(&database).map_err(unusable)?;
+        }
+        create_private_dir(&database).map_err(unusable)?;
+        Ok(restoring)
+    }
+
+    /// Where the files of the database go.
+    pub(crate) fn database(&self) -> PathBuf {
+        self.root.join(FIRST)
+    }
+
+    /// Makes it a data directory, once all files are there and on disk, that must hold all up to an end. Gives its identity. Where root
+    /// restores into a directory of another user, the files are that user's.
+    pub(crate) fn finish(mut self, from: &str, end: AppliedPosition) -> io::Result<String> {
+        let (text, id) = identity::new_identity(identity::Owner::Node)?;
+        File::open(self.database())?.sync_all()?;
+        Current::first().write(&self.root)?;
+        HighWaterMark::begin(&self.root, &id, &self.database(), end)?;
+        let text = text + &identity::restored_line(from, end.position.revision);
+        write_atomically(&self.root.join("IDENTITY"), &text)?;
+        give_to_owner(&self.root)?;
+        fs::remove_file(self.root.join(RESTORING))?;
+        File::open(&self.root)?.sync_all()?;
+        self.finished = true;
+        Ok(id)
+    }
+}
+
+/// Whether there is anything but what a restore left that was cut short.
+fn holds_data(root: &Path) -> io::Result<bool> {
+    Ok(root.join("IDENTITY").exists() || (!root.join(RESTORING).exists() && data_directory::holds_foreign_files(root)?))
+}
+
+impl Drop for Restoring {
+    fn drop(&mut self) {
+        if self.finished {
+            return;
+        }
+        // Best effort: what stays is marked, and the same restore can be run again.
+        // The identity first: a directory that has one and no database would be taken for a new one.
+        let _ = fs::remove_file(self.root.join("IDENTITY"));
+        let gone = fs::remove_dir_all(self.database()).is_ok() || !self.database().exists();
+        let _ = fs::remove_file(self.root.join("CURRENT"));
+        let _ = fs::remove_file(self.root.join(mark::FILE));
+        if gone && fs::remove_file(self.root.join(RESTORING)).is_ok() && fs::remove_file(self.root.join("LOCK")).is_ok() && self.made {
+            let _ = fs::remove_dir(&self.root);
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The file `IDENTITY` of a data directory: its format, a random id, and what the data were restored from.
+
+use std::{io, path::Path};
+
+use kvstore_storage::OpenError;
+use kvstore_types::Revision;
+
+use super::current;
+use crate::log::wal::RecordId;
+
+/// The format of the data directories that a single node writes.
+pub const DATA_FORMAT: u32 = 2;
+const AT_REVISION: &str = " at revision ";
+const BEGUN_AT: &str = "begun at record ";
+/// The format of the directories of a cluster's nodes: the state is the same, and the log is the cluster's, in `raft/`.
+const CLUSTER_FORMAT: u32 = 3;
+
+/// Who decides what is written to a data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Owner {
+    /// The process that has it.
+    Node,
+    /// The nodes of a cluster, of which it is one.
+    Cluster,
+}
+
+impl Owner {
+    const fn format(self) -> u32 {
+        match self {
+            Self::Node => DATA_FORMAT,
+            Self::Cluster => CLUSTER_FORMAT,
+        }
+    }
+}
+
+/// Checks the format, and gives the id. Who only looks takes either owner's.
+pub(crate) fn check_identity(root: &Path, text: &str, owner: Option<Owner>) -> Result<String, OpenError> {
+    let format = text.lines().find_map(|line| line.strip_prefix("kvstore format ")?.trim().parse::<u32>().ok());
+    let unusable = |reason: &str| OpenError::Unusable { path: root.to_owned(), reason: reason.to_owned() };
+    match format {
+        Some(CLUSTER_FORMAT) if owner == Some(Owner::Node) => {
+            Err(unusable("it belongs to a node of a cluster, which is started with REPLICA_NODES"))
+        }
+        Some(1 | DATA_FORMAT) if owner == Some(Owner::Cluster) => {
+            Err(unusable("it holds the data of a single node, and REPLICA_NODES asks for one of a cluster: see `kvstore cluster init`"))
+        }
+        // The start that converts the data raises it (`format_1.rs`).
+        Some(1 | DATA_FORMAT | CLUSTER_FORMAT) => {
+            let id = text.lines().find_map(|line| line.strip_prefix("id "));
+            id.map(|id| id.trim().to_owned()).ok_or_else(|| not_ours(root))
+        }
+        Some(found) if found > CLUSTER_FORMAT => Err(OpenError::Newer { path: root.to_owned(), found, known: CLUSTER_FORMAT }),
+        _ => Err(not_ours(root)),
+    }
+}
+
+/// The identity of a node that begins a cluster with what it has: up to this record of another log.
+pub(crate) fn begun_identity(id: &str, RecordId { number, run }: RecordId) -> String {
+    format!("kvstore format {CLUSTER_FORMAT}\nid {id}\n{BEGUN_AT}{number} {run}\n")
+}
+
+/// The last record of the log that the data had before the cluster began with them.
+pub(crate) fn begun_at(text: &str) -> Option<RecordId> {
+    let (number, run) = text.lines().find_map(|line| line.strip_prefix(BEGUN_AT))?.trim().split_once(' ')?;
+    Some(RecordId { number: number.parse().ok()?, run: run.parse().ok()? })
+}
+
+/// A random id.
+pub(crate) fn new_id() -> io::Result<String> {
+    let mut id = [0_u8; 16];
+    getrandom::fill(&mut id).map_err(io::Error::other)?;
+    Ok(format!("{:032x}", u128::from_be_bytes(id)))
+}
+
+/// What a restore adds to an identity.
+pub(crate) fn restored_line(from: &str, revision: Revision) -> String {
+    format!("restored from {from}{AT_REVISION}{revision}\n")
+}
+
+pub(crate) fn restored_at(text: &str) -> Option<Revision> {
+    let line = text.lines().find(|line| line.starts_with("restored from "))?;
+    line.rsplit_once(AT_REVISION)?.1.trim().parse().ok().map(Revision)
+}
+
+/// The text of a new identity, and its id.
+pub(crate) fn new_identity(owner: Owner) -> io::Result<(String, String)> {
+    let id = new_id()?;
+    Ok((format!("kvstore format {}\nid {id}\n", owner.format()), id))
+}
+
+/// What to say of a directory without an identity.
+pub(crate) fn not_ours(root: &Path) -> OpenError {
+    if !current::databases(root).is_ok_and(|databases| !databases.is_empty()) {
+        return OpenError::NotOurs(root.to_owned());
+    }
+    OpenError::Incomplete(format!(
+        "{} is missing or garbled, and databases lie beside it. Nothing was changed. If the directory was copied, copy it again; else restore \
+         a backup, or write two lines into the file: `kvstore format {DATA_FORMAT}`, and `id` with the 32 digits after `store` in MARK",
+        root.join("IDENTITY").display()
+    ))
+}

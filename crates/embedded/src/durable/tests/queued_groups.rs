@@ -1,0 +1,111 @@
+//! Groups whose headers were loaded before the group ahead of them was applied, as those of requests that queue.
+
+use kvstore_types::{Condition, IdempotencyKey, Item, KeyRange, Mutation, Revision, Ttl};
+
+use super::*;
+use crate::memory::MemoryEngine;
+
+pub(super) const BEGIN: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
+
+/// Numbers that are the same in each run.
+pub(super) struct Numbers(pub(super) u64);
+
+impl Numbers {
+    fn below(&mut self, limit: u64) -> u64 {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) % limit
+    }
+
+    /// A batch on few keys, so that groups meet.
+    pub(super) fn batch(&mut self, last: Revision) -> Arc<WriteBatch> {
+        let mut items = Vec::new();
+        for key in 0..5 {
+            if self.below(3) > 0 {
+                continue;
+            }
+            let size = if self.below(8) == 0 { 5_000 } else { 10 };
+            let ttl = (self.below(4) == 0).then(|| Ttl::from_seconds(1 + self.below(3)).expect("a time to live"));
+            let mutation = match self.below(4) {
+                0 => Mutation::Delete,
+                _ => Mutation::Put { value: vec![b'0' + self.below(10) as u8; size].into(), ttl },
+            };
+            let condition = match self.below(8) {
+                0 => Some(Condition::Absent),
+                1 => Some(Condition::Present),
+                2 => Some(Condition::Revision(Revision(last.0.saturating_sub(self.below(3))))),
+                _ => None,
+            };
+            items.push(Item { key: key_of(key), mutation, condition });
+        }
+        if items.is_empty() {
+            items.push(Item { key: key_of(0), mutation: Mutation::Delete, condition: None });
+        }
+        let request = (self.below(4) == 0).then(|| IdempotencyKey::new(&format!("request-{}", self.below(12))).expect("a key"));
+        Arc::new(WriteBatch::new(items, request).expect("a batch"))
+    }
+}
+
+pub(super) fn key_of(number: u64) -> Key {
+    Key::new(&format!("key-{number}")).expect("a key")
+}
+
+pub(super) fn open(dir: &Path) -> RocksEngine {
+    RocksEngine::open(&EmbeddedConfig::new(dir)).expect("a store")
+}
+
+fn contents(engine: &dyn Engine) -> Page {
+    engine.read_range(&RangeQuery::of(KeyRange::all()), BEGIN, ReadTier::Disk).expect("a page").value
+}
+
+/// What a request says of the headers that it loaded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Said {
+    AsOfThen,
+    /// That they are as of the moment at which the group is applied, which is wrong.
+    AsOfNow,
+}
+
+/// Applies groups to an engine and to the specification. The first step whose outcomes differ is the error.
+fn compare(engine: &RocksEngine, specification: &MemoryEngine, said: Said) -> Result<(), String> {
+    let (mut numbers, mut now) = (Numbers(7), BEGIN);
+    let mut waiting = Vec::new();
+    for step in 0..1_000 {
+        now = Timestamp::from_micros(now.as_micros() + numbers.below(400_000) as i64);
+        let last = specification.position().revision;
+        let load = |batch: Arc<WriteBatch>| {
+            let headers = Some(engine.prefetch(&batch, ReadTier::Disk).expect("headers"));
+            Proposal { batch, headers }
+        };
+        let next: Vec<_> = (0..=numbers.below(3)).map(|_| load(numbers.batch(last))).collect();
+        let mut group = std::mem::replace(&mut waiting, next);
+        if said == Said::AsOfNow {
+            group.iter_mut().filter_map(|proposal| proposal.headers.as_mut()).for_each(|headers| headers.as_of = last);
+        }
+        let expected = specification.apply(&group, now, &[]).expect("the specification writes");
+        let found = engine.apply(&group, now, &[]).expect("the engine writes");
+        for (found, expected) in found.into_iter().zip(expected) {
+            let (found, expected) = (found.expect("an outcome"), expected.expect("an outcome"));
+            if found != expected {
+                return Err(format!("step {step}: {found:?} and not {expected:?} of {group:?}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn groups_with_headers_from_before_the_last_group_come_to_the_same_as_without() {
+    let dir = tempfile::TempDir::new().expect("a directory");
+    let (engine, specification) = (open(dir.path()), MemoryEngine::default());
+    assert_eq!(compare(&engine, &specification, Said::AsOfThen), Ok(()));
+    assert_eq!(engine.position(), specification.position());
+    assert_eq!(contents(&engine), contents(&specification));
+    drop(engine);
+    assert_eq!(contents(&open(dir.path())), contents(&specification), "after a start");
+}
+
+#[test]
+fn old_headers_that_are_taken_for_new_ones_are_caught() {
+    let dir = tempfile::TempDir::new().expect("a directory");
+    assert!(compare(&open(dir.path()), &MemoryEngine::default(), Said::AsOfNow).is_err());
+}

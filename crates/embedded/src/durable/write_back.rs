@@ -1,0 +1,164 @@
+//! Write-back: what is durable in the log is served from the entry cache, and written to RocksDB a moment later, many records at once.
+//!
+//! Whoever reads keys in their order, or several as of one moment, needs all of it in RocksDB. So such a reader has it written first, and
+//! for a while after that each record is written as it comes: pages are as fast as without write-back. Where RocksDB takes no writes, as
+//! on a full disk or after damage, readers are given what it lacks.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+use arc_swap::ArcSwap;
+use kvstore_storage::EngineError;
+use rocksdb::Snapshot;
+
+use super::database::Database;
+use crate::{
+    engine::ReadTier,
+    rocksdb::write,
+    write_back::{
+        dirty::{Dirty, DirtyQueue, Fill, Latest},
+        signal::Signal,
+    },
+};
+
+/// For how long after a page the next ones are expected.
+const PAGES_EXPECTED: Duration = Duration::from_millis(500);
+
+/// How long a reader waits for a write that is under way.
+const TURN_MAX: Duration = Duration::from_millis(500);
+
+/// Of the thread that writes back, above that of the others.
+const NICENESS: i32 = 5;
+
+/// What to do with records that a full disk has no room for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WhenFull {
+    /// Wait until RocksDB has recovered.
+    Wait,
+    /// Fail: somebody else waits, or a start makes room and begins anew.
+    Fail,
+}
+
+impl Database {
+    /// Writes all to RocksDB that it does not have yet.
+    pub(crate) fn write_back(&self, when_full: WhenFull) -> Result<(), EngineError> {
+        let until = self.tip().record.number;
+        while self.written.load(Ordering::Acquire) < until {
+            self.write_next(when_full, DirtyQueue::take)?;
+        }
+        Ok(())
+    }
+
+    /// Has the thread write what waits, and lets it get on where it is behind.
+    pub(crate) fn write_back_later(&self) -> Result<(), EngineError> {
+        let fill = self.dirty.lock().fill(self.dirty_bytes_max);
+        if fill == Fill::Behind {
+            self.write_next(WhenFull::Wait, DirtyQueue::taken)?;
+        }
+        self.signal.notify(fill != Fill::Room);
+        Ok(())
+    }
+
+    fn write_next(&self, when_full: WhenFull, choose: fn(&mut DirtyQueue) -> Option<Arc<Dirty>>) -> Result<(), EngineError> {
+        let turn = match when_full {
+            WhenFull::Wait => Some(self.writing_back.lock()),
+            WhenFull::Fail => self.writing_back.try_lock_for(TURN_MAX),
+        };
+        let Some(_turn) = turn else { return Err(EngineError::NoSpace("earlier writes still wait to be applied".into())) };
+        let Some(dirty) = choose(&mut self.dirty.lock()) else { return Ok(()) };
+        self.put_dirty(&dirty, when_full)?;
+        if let Some(tip) = dirty.tip {
+            self.written.store(tip.record.number, Ordering::Release);
+        }
+        self.dirty.lock().written();
+        dirty.passing().for_each(|(key, known)| self.cache.release(key, known));
+        Ok(())
+    }
+
+    /// RocksDB may refuse what is in the log: a flush that began meanwhile may have met a full disk.
+    fn put_dirty(&self, dirty: &Dirty, when_full: WhenFull) -> Result<(), EngineError> {
+        let mut waits = false;
+        loop {
+            let reason = match write::batch(self, dirty).and_then(|batch| self.put(batch)) {
+                Err(EngineError::NoSpace(reason)) if when_full == WhenFull::Wait => reason,
+                applied => {
+                    if waits {
+                        self.full_disk.end_wait();
+                    }
+                    return applied;
+                }
+            };
+            if !waits {
+                waits = true;
+                self.release_reserve();
+                tracing::error!(reason, "a write is in the log, and waits for room on the disk; until it is applied, others are refused");
+            }
+            if !self.full_disk.wait(&reason) || self.is_stuck() {
+                return Err(EngineError::NoSpace(format!("{reason}; the next start applies it")));
+            }
+        }
+    }
+
+    /// A snapshot of all that was applied, and what RocksDB lacks of it where it takes no writes.
+    pub(crate) fn snapshot(&self, tier: ReadTier) -> Result<(Snapshot<'_>, Latest), EngineError> {
+        *self.page_at.lock() = Some(Instant::now());
+        if self.written.load(Ordering::Acquire) >= self.tip().record.number {
+            return Ok((self.db.snapshot(), Latest::new()));
+        }
+        if tier != ReadTier::Disk {
+            return Err(EngineError::WouldBlock);
+        }
+        let is_refusing = self.damage.found().is_some() || self.full_disk.blocks().is_some();
+        if !is_refusing && self.write_back(WhenFull::Fail).is_ok() {
+            return Ok((self.db.snapshot(), Latest::new()));
+        }
+        // Nothing can be written and forgotten between the two.
+        let dirty = self.dirty.lock();
+        Ok((self.db.snapshot(), dirty.latest()))
+    }
+
+    /// Whether pages are likely to be read soon.
+    pub(crate) fn expects_pages(&self) -> bool {
+        self.page_at.lock().is_some_and(|at| at.elapsed() < PAGES_EXPECTED)
+    }
+}
+
+/// The thread that writes back.
+pub(crate) struct WriteBack {
+    signal: Arc<Signal>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl WriteBack {
+    pub(crate) fn start(database: &Arc<ArcSwap<Database>>, signal: &Arc<Signal>) -> std::io::Result<Self> {
+        let (database, heard) = (Arc::clone(database), Arc::clone(signal));
+        let work = move || {
+            // Whoever waits for an answer comes first. Where it falls behind, writers lend a hand.
+            let _ = rustix::process::nice(NICENESS);
+            let mut is_told = false;
+            while heard.wait() {
+                let written = database.load_full().write_back(WhenFull::Wait);
+                if let Err(error) = &written
+                    && !is_told
+                {
+                    tracing::warn!(%error, "writes that are in the log could not be put into tables; they are served from memory");
+                }
+                is_told = written.is_err();
+            }
+        };
+        let thread = std::thread::Builder::new().name("write-back".into()).spawn(work)?;
+        Ok(Self { signal: Arc::clone(signal), thread: Some(thread) })
+    }
+}
+
+impl Drop for WriteBack {
+    fn drop(&mut self) {
+        self.signal.stop();
+        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+            tracing::error!("the write-back panicked");
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! `Engine`: storage below a committer.
+//!
+//! Its calls block. It decides nothing about concurrency of writers: `apply` and `replace` are called by one thread at a time.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use foldhash::HashMap;
+use kvstore_storage::{EngineError, Held, Position, Shortage};
+use kvstore_types::{
+    Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, Value, WriteBatch,
+};
+
+use crate::log::change_feed::ChangeFeed;
+pub use crate::read_tier::ReadTier;
+
+/// A batch on its way into an engine.
+#[derive(Debug, Clone)]
+pub struct Proposal {
+    /// The batch.
+    pub batch: Arc<WriteBatch>,
+    /// Headers loaded before it queued, so that ordering writes does not wait for the disk.
+    pub headers: Option<PrefetchedHeaders>,
+}
+
+/// Stored headers of a batch's keys as they were at a revision.
+#[derive(Debug, Clone)]
+pub struct PrefetchedHeaders {
+    /// The contents that they were read from: `replace` makes others.
+    pub generation: u64,
+    /// All changes up to this revision are in `headers`; later ones may be.
+    pub as_of: Revision,
+    /// What is stored under each item's key, expired entries included.
+    pub headers: Vec<Option<Header>>,
+    /// The values under the keys that the batch patches. They hold the memory that making the new ones takes.
+    pub values: HashMap<Key, Value>,
+}
+
+impl Proposal {
+    /// Bytes that it takes in a group, about: a patched value is written whole.
+    pub(crate) fn weight(&self) -> usize {
+        let values = self.headers.iter().flat_map(|prefetched| prefetched.values.values());
+        self.batch.weight() + values.map(Value::len).sum::<usize>()
+    }
+}
+
+/// An expired entry that may be deleted, if the key still holds this revision. Ordered as they expire.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Reclaimable {
+    /// When the entry expired.
+    pub expires_at: Timestamp,
+    /// Its revision.
+    pub revision: Revision,
+    /// Its key.
+    pub key: Key,
+}
+
+/// What a reclaiming deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Reclaimed {
+    /// Expired entries.
+    pub entries: usize,
+    /// Idempotency records that had ended, a thousand at most.
+    pub requests: usize,
+}
+
+/// Whether the disk has room for writes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WriteAvailability {
+    /// Every write is taken.
+    Enough,
+    /// Hardly any room is left: deletes are taken, nothing else.
+    Low(Shortage),
+    /// A write that is in the log waits for room on the disk: until it is applied, nothing is taken.
+    Full(Shortage),
+    /// Damage was found in the background: nothing is written until the engine is opened again. See [`Engine::damage`].
+    Damaged,
+}
+
+/// The disk that holds the data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Disk {
+    /// Bytes that are free to this process.
+    pub free_bytes: u64,
+    /// Bytes that the data takes.
+    pub used_bytes: u64,
+}
+
+/// Gauges of an engine, for metrics: names as in the documentation, values as they are now.
+pub type EngineStats = Vec<(&'static str, f64)>;
+
+/// A storage engine that keeps clauses E1 to E3 of the [`contract`](kvstore_storage::contract), and under a committer all others.
+pub trait Engine: Send + Sync + 'static {
+    /// The engine's name.
+    fn name(&self) -> &'static str;
+
+    /// Evaluates the batches in order, each against what the ones before it left, and applies those that pass in one atomic
+    /// write, together with `meta`. An answer for each batch, in order. A group without batches that carries `meta` is a tick: it
+    /// moves the stamp on to `proposed`.
+    ///
+    /// # Errors
+    /// An outer [`EngineError::Write`] means that the write or sync failed: whether any of the group will be found after a restart is
+    /// unknown. After any other outer error nothing was written. An inner error is that batch's alone, and it was not applied.
+    fn apply(
+        &self,
+        group: &[Proposal],
+        proposed: Timestamp,
+        meta: &[(&str, &[u8])],
+    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError>;
+
+    /// Deletes entries that are still the expired ones named, and idempotency records that had ended at `certain`, in one atomic write with
+    /// its own stamp, together with `meta`.
+    ///
+    /// # Errors
+    /// As for `apply`.
+    fn reclaim(
+        &self,
+        due: &[Reclaimable],
+        certain: Timestamp,
+        proposed: Timestamp,
+        meta: &[(&str, &[u8])],
+    ) -> Result<Reclaimed, EngineError>;
+
+    /// Restores entries as [`kvstore_types::evaluate_restore`] decides, in one atomic write with `meta` and the new position.
+    ///
+    /// # Errors
+    /// A read failed, and nothing was written; or the write or sync failed, as for `apply`.
+    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp, meta: &[(&str, &[u8])]) -> Result<RestoreOutcome, EngineError>;
+
+    /// Expired entries at this store time in their order, from the first `after` one that was seen before. What was deleted before that one is
+    /// not gone through again.
+    ///
+    /// # Errors
+    /// A read failed.
+    fn due(&self, after: Option<&Reclaimable>, now: Timestamp, limit: usize) -> Result<Vec<Reclaimable>, EngineError>;
+
+    /// Sets the last stamp, also back, in one synced write with `meta`: for a clock that turned out to be wrong.
+    ///
+    /// # Errors
+    /// The write or sync failed.
+    fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError>;
+
+    /// Reads a key as it is at this store time. A value over 4 KiB holds its share of the memory budget.
+    ///
+    /// # Errors
+    /// A read failed, or would block, or the budget is used up.
+    fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError>;
+
+    /// Loads what `apply` would otherwise read for this batch.
+    ///
+    /// # Errors
+    /// A read failed, or would block.
+    fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError>;
+
+    /// Reads many keys from one snapshot, at this store time or at that of the last write in the snapshot, whichever is later: the write may
+    /// rest on one of the entries having expired.
+    ///
+    /// # Errors
+    /// A read failed, the values are more than an answer may hold, or the budget is used up.
+    fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, EngineError>;
+
+    /// Reads a page from one snapshot, within the limits of a page, at the same time as `get_many`.
+    ///
+    /// # Errors
+    /// A read failed, or would block, or the budget has no room for the first entry.
+    fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier) -> Result<Held<Page>, EngineError>;
+
+    /// The position after the last applied group.
+    fn position(&self) -> Position;
+
+    /// A value that a group carried.
+    ///
+    /// # Errors
+    /// A read failed.
+    fn meta(&self, key: &str) -> Result<Option<Bytes>, EngineError>;
+
+    /// The feed of its changes; `None` for an engine that keeps no log.
+    fn change_feed(&self) -> Option<Arc<ChangeFeed>> {
+        None
+    }
+
+    /// Makes all that was applied durable in its final place.
+    ///
+    /// # Errors
+    /// A write failed.
+    fn flush(&self) -> Result<(), EngineError>;
+
+    /// Writes a consistent copy to a directory that does not exist yet.
+    ///
+    /// # Errors
+    /// A write failed, or the directory exists.
+    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError>;
+
+    /// Where checkpoints that are not kept can be made; `None` for an engine without a disk.
+    fn checkpoints(&self) -> Option<PathBuf> {
+        None
+    }
+
+    /// What tells these data from all others, if they have a place of their own.
+    fn identity(&self) -> Option<String> {
+        None
+    }
+
+    /// Replaces the contents by a checkpoint's, cache included; readers see the old contents or the new.
+    ///
+    /// # Errors
+    /// The checkpoint can't be opened: the old contents stay. Or the switch can't be saved: then the next opening may find either, and nothing
+    /// more may be written.
+    fn replace(&self, dir: &Path) -> Result<(), EngineError>;
+
+    /// Whether the disk has room for writes; cheap.
+    fn room(&self) -> WriteAvailability {
+        WriteAvailability::Enough
+    }
+
+    /// Why the last write was refused, if the disk had no room for it.
+    fn refusal(&self) -> Option<Shortage> {
+        None
+    }
+
+    /// To be called about once a second. Finds out whether a full disk takes writes again, and has what is kept for listeners give way to
+    /// writes.
+    ///
+    /// # Errors
+    /// It takes none any more until it is opened again.
+    fn look_after_disk(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// Whether it refuses writes for good, and would take them if it were opened again.
+    fn is_stuck(&self) -> bool {
+        false
+    }
+
+    /// Ends a wait for room on the disk: the store is to stop.
+    fn stop_waiting(&self) {}
+
+    /// What the engine found damaged in the background, in a few words: a file, if it is one.
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
+    /// What the disk that holds the data has and gives, if there is one.
+    fn disk(&self) -> Option<Disk> {
+        None
+    }
+
+    /// Gauges for metrics.
+    fn stats(&self) -> EngineStats;
+}

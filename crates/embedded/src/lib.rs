@@ -1,0 +1,46 @@
+//! The embedded store, in which a process owns its data directory: alone, or as a node of a cluster.
+//!
+//! It implements [`kvstore_storage::Store`], and knows nothing of HTTP, settings or the command line. `open.rs` puts the parts together.
+
+mod checkpoint;
+mod clock_discipline;
+mod cluster;
+mod commit;
+mod config;
+mod data_dir;
+mod disk;
+mod durable;
+mod engine;
+mod expiry_sweeper;
+mod fifo;
+mod limits;
+mod log;
+mod mapped;
+mod memory;
+mod memory_hit_rate;
+mod mutant;
+mod open;
+mod read_tier;
+mod reader_threads;
+mod reads;
+mod rocksdb;
+mod slow_disk;
+mod state;
+mod store;
+mod store_time;
+mod watchdog;
+mod write_back;
+mod write_state;
+mod writer;
+
+pub use cluster::{Accept, BoxStream, Connect, Membership, Stream};
+pub use config::{ChangesKept, EmbeddedConfig};
+pub use engine::{Disk, Engine, EngineStats, PrefetchedHeaders, Proposal, ReadTier, Reclaimable, Reclaimed, WriteAvailability};
+pub use limits::CHECK_MEMORY_MB;
+pub use log::change_feed::ChangeFeed;
+#[cfg(feature = "mutants")]
+pub use mutant::mutate;
+pub use open::{
+    DATA_FORMAT, Restored, begin_cluster, check_database, check_embedded, identify, last_write, open_cluster, open_embedded, open_engine,
+    open_memory, open_memory_engine, open_memory_within, read_position, recover_cluster, restore_embedded, trims_at_once,
+};

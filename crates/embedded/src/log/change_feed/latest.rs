@@ -1,0 +1,68 @@
+//! `LatestRecords`: the last changes, in memory as long as somebody follows them.
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kvstore_storage::{Budget, Reservation};
+
+use super::applied::Applied;
+
+/// What they take of the feed's budget at most: this, or a quarter.
+const BYTES_MAX: u64 = 16 << 20;
+/// They are kept on for so long: a client that polls is away between its requests.
+const WANTED_FOR: Duration = Duration::from_secs(10);
+
+pub(super) struct LatestRecords {
+    records: VecDeque<(Arc<Applied>, u64)>,
+    bytes: u64,
+    bytes_max: u64,
+    share: Reservation,
+    wanted_until: Option<Instant>,
+}
+
+impl LatestRecords {
+    pub(super) fn new(budget: &Budget) -> Self {
+        let bytes_max = BYTES_MAX.min(budget.limit() / 4);
+        Self { records: VecDeque::new(), bytes: 0, bytes_max, share: budget.nothing(), wanted_until: None }
+    }
+
+    /// What one record may take, so that it is kept until those who follow have read it.
+    pub(super) const fn record_bytes_max(&self) -> u64 {
+        self.bytes_max / 4
+    }
+
+    /// Whether somebody reads them. `soon` asks whether that must be said again.
+    pub(super) fn are_wanted(&self, soon: bool) -> bool {
+        let margin = if soon { WANTED_FOR / 2 } else { Duration::ZERO };
+        self.wanted_until.is_some_and(|until| Instant::now() + margin < until)
+    }
+
+    pub(super) fn want(&mut self) {
+        self.wanted_until = Some(Instant::now() + WANTED_FOR);
+    }
+
+    /// Keeps a record, and lets go of the oldest for it.
+    pub(super) fn push(&mut self, record: Applied) {
+        let bytes = record.bytes();
+        self.bytes += bytes;
+        self.records.push_back((Arc::new(record), bytes));
+        while self.bytes > self.bytes_max || !self.share.set(self.bytes) {
+            let Some((_, freed)) = self.records.pop_front() else { return };
+            self.bytes -= freed;
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        (self.records, self.bytes) = (VecDeque::new(), 0);
+        // Less is always there.
+        let _ = self.share.set(0);
+    }
+
+    pub(super) fn get(&self, number: u64) -> Option<Arc<Applied>> {
+        let place = self.records.binary_search_by_key(&number, |(record, _)| record.id.number).ok()?;
+        self.records.get(place).map(|(record, _)| Arc::clone(record))
+    }
+}

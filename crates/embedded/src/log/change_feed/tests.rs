@@ -1,0 +1,160 @@
+//! What a listener reads, and how much is read for it.
+
+use std::sync::atomic::Ordering;
+
+use kvstore_types::{ChangeEvent, Header, Key, Projection, Revision, Timestamp};
+use tempfile::TempDir;
+
+use super::*;
+use crate::log::{
+    commit_record::{After, KeyChange},
+    wal::Recovery,
+};
+
+const STORE: &str = "0123456789abcdef0123456789abcdef";
+const MIB: u64 = 1 << 20;
+
+/// A log, and the feed of it.
+struct Followed {
+    dir: TempDir,
+    log: WriteAheadLog,
+    feed: ChangeFeed,
+}
+
+/// The change of a key by a batch. Every seventh is a delete, and every eleventh an expiry.
+fn change(number: u64, batch: u64, value_bytes: usize) -> KeyChange {
+    let (revision, at) = (Revision(batch), Timestamp::from_micros(1));
+    let value = vec![number as u8; value_bytes];
+    let header = Header { version: 2, revision, created_at: at, updated_at: at, expires_at: None, value_len: value.len() as u64 };
+    let after = match number {
+        _ if number % 11 == 5 => After::Expired,
+        _ if number % 7 == 5 => After::Deleted(revision),
+        _ => After::Put(header, value.into()),
+    };
+    // Not in the order of the keys.
+    KeyChange { key: Key::new(&format!("{:02}/{number}", number * 37 % 100)).expect("a key"), before: None, after }
+}
+
+impl Followed {
+    fn new(budget: Budget) -> Self {
+        let dir = TempDir::new().expect("a directory");
+        let found = Recovery::read(dir.path(), STORE, RecordId::default()).expect("readable");
+        let log = WriteAheadLog::begin(dir.path(), STORE, &found).expect("a log");
+        Self { feed: ChangeFeed::of_wal(STORE, dir.path(), &log, budget), dir, log }
+    }
+
+    fn commit(&mut self, keys: Vec<KeyChange>) {
+        let (changes, mut heads) = (CommitRecord { keys, ..CommitRecord::default() }, Vec::new());
+        changes.encode_heads(&mut heads);
+        let id = self.log.append(&heads, changes.values()).expect("appended");
+        self.feed.publish(id, &changes, self.log.end());
+    }
+
+    /// Commits a group of small batches.
+    fn commit_group(&mut self, changes: u64, value_bytes: usize) {
+        self.commit((0..changes).map(|number| change(number, number / 10, value_bytes)).collect());
+    }
+
+    /// The feed as after a restart: it has nothing in memory.
+    fn restarted(&self) -> ChangeFeed {
+        ChangeFeed::of_wal(STORE, self.dir.path(), &self.log, Budget::default())
+    }
+}
+
+fn after(after: FeedCursor, prefix: &str) -> FeedQuery {
+    FeedQuery { after, prefix: prefix.into(), limit: 1_000, projection: Projection::Full }
+}
+
+fn read(feed: &ChangeFeed, query: &FeedQuery, tier: ReadTier) -> Result<FeedPage, EngineError> {
+    // A turn that ends by the clock would make pages of any length.
+    feed.read_until(query, &Found::default(), tier, Instant::now() + Duration::from_secs(3_600)).map(|page| page.value)
+}
+
+/// Each record cost an opening and a buffer of 256 KiB.
+#[test]
+fn a_listener_that_is_behind_opens_a_log_file_once_for_a_page() {
+    let mut followed = Followed::new(Budget::default());
+    let begin = followed.feed.end();
+    (0..200).for_each(|number| followed.commit(vec![change(number, number, 10)]));
+    let log = Arc::new(followed.log.reader());
+    let feed = ChangeFeed::new(Arc::clone(&log) as _, followed.feed.end(), Budget::default());
+    let page = read(&feed, &after(begin, "none"), ReadTier::Disk).expect("readable");
+    assert_eq!((page.events.len(), page.next), (0, followed.feed.end()));
+    assert_eq!(log.opened.load(Ordering::Relaxed), 1, "files were opened");
+}
+
+/// Each listener read and decoded all of a group with more than some 240 changes.
+#[test]
+fn a_large_group_is_read_from_memory() {
+    let mut followed = Followed::new(Budget::new(64 * MIB));
+    let begin = followed.feed.end();
+    // Somebody listens.
+    read(&followed.feed, &after(begin, ""), ReadTier::Memory).expect("it is up to date");
+    followed.feed.latest(1);
+    followed.commit_group(5_000, 100);
+    let page = read(&followed.feed, &after(begin, "42/"), ReadTier::Memory).expect("it is in memory");
+    assert_eq!(page.events.len(), 50);
+    assert_eq!(page, read(&followed.restarted(), &after(begin, "42/"), ReadTier::Disk).expect("readable"));
+}
+
+#[test]
+fn of_larger_groups_the_keys_alone_are_in_memory() {
+    let mut followed = Followed::new(Budget::new(64 * MIB));
+    let begin = followed.feed.end();
+    followed.feed.latest(1);
+    followed.commit_group(1_000, 10_000);
+    let full = after(begin, "42/");
+    assert!(matches!(read(&followed.feed, &full, ReadTier::Memory), Err(EngineError::WouldBlock)));
+    let page = read(&followed.feed, &full, ReadTier::Disk).expect("readable");
+    assert!(
+        page.events.iter().any(|event| matches!(event, ChangeEvent::Put(entry) if entry.value.as_ref().is_some_and(|v| v.len() == 10_000)))
+    );
+    let headers = FeedQuery { projection: Projection::Header, ..full };
+    assert_eq!(read(&followed.feed, &headers, ReadTier::Memory).expect("in memory").events.len(), page.events.len());
+    let none = read(&followed.feed, &after(begin, "none"), ReadTier::Memory).expect("in memory");
+    assert_eq!((none.events.len(), none.next), (0, followed.feed.end()));
+}
+
+/// However they are read, pages end between the same batches.
+#[test]
+fn pages_from_memory_and_from_files_are_the_same() {
+    let mut followed = Followed::new(Budget::default());
+    let begin = followed.feed.end();
+    followed.feed.latest(1);
+    for changes in [1, 12, 300] {
+        followed.commit_group(changes, 3);
+    }
+    let restarted = followed.restarted();
+    for prefix in ["", "0", "42/", "42/6", "99/", "none"] {
+        for limit in [1, 2, 10, 1_000] {
+            let (mut query, mut pages) = (FeedQuery { limit, ..after(begin, prefix) }, 0);
+            while query.after != followed.feed.end() {
+                let page = read(&followed.feed, &query, ReadTier::Memory).expect("in memory");
+                assert_eq!(page, read(&restarted, &query, ReadTier::Disk).expect("readable"), "{query:?}");
+                query.after = page.next;
+                pages += 1;
+                assert!(pages < 400, "{prefix:?} by {limit} does not end");
+            }
+        }
+    }
+}
+
+#[test]
+fn records_in_memory_give_way_to_pages() {
+    let mut followed = Followed::new(Budget::new(4 * MIB));
+    let (begin, budget) = (followed.feed.end(), followed.feed.budget.clone());
+    for _ in 0..50 {
+        followed.feed.latest(1);
+        followed.commit_group(200, 100);
+        assert!(budget.used() <= MIB, "{} bytes are taken", budget.used());
+    }
+    assert!(budget.used() > MIB / 2, "{} bytes are taken", budget.used());
+    let taken = budget.reserve(4 * MIB - budget.used()).expect("it is there");
+    followed.commit_group(200, 100);
+    assert!(taken.bytes() + MIB >= budget.used() && budget.used() <= 4 * MIB + MIB / 2, "{} bytes are taken", budget.used());
+    drop(taken);
+    let mut query = after(begin, "42/");
+    while query.after != followed.feed.end() {
+        query.after = read(&followed.feed, &query, ReadTier::Disk).expect("readable").next;
+    }
+}

@@ -1,0 +1,294 @@
+//! Recovery: finds out, before anything is changed, how far the log goes, and whether what ends it is a write that was cut off or damage.
+//!
+//! A group is on disk before the next one is appended. So where a record can't be read and a later one can, acknowledged writes are
+//! damaged; where none follows, it is the last group, which a crash cut off before anybody was told of it. Damage to a last record that was
+//! acknowledged looks the same here: the mark tells (`mark.rs`).
+//!
+//! Records that the state has are read on the way to the others. Damage to them is passed over: no start needs them.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, Read as _, Seek as _, SeekFrom},
+    ops::Range,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use kvstore_storage::create_private_dir;
+
+use super::{
+    reader::{Fault, Record, SegmentReader, first_header, first_number},
+    record::{ALIGNMENT, HEADER_BYTES, Header, RecordId},
+    segment::{self, FIRST_RECORD, Name},
+};
+
+/// What the log holds beyond a state.
+#[derive(Debug)]
+pub(crate) struct Recovery {
+    /// The last record that the state has.
+    applied: RecordId,
+    /// The last whole record in its order; that of the state where the log has no later one.
+    last: RecordId,
+    last_heads: Option<Bytes>,
+    /// Segments with records in their order, oldest first.
+    segments: Vec<Segment>,
+    /// Segments that hold nothing.
+    unused: Vec<Name>,
+    damage: Option<Damage>,
+    /// The number that a new segment gets.
+    next_segment: u64,
+}
+
+#[derive(Debug)]
+struct Segment {
+    name: Name,
+    /// Where the first record begins that the state does not have, if there is one.
+    replayed_from: Option<u64>,
+    /// Where its last record begins and ends.
+    last: u64,
+    end: u64,
+}
+
+/// The place from which on nothing was read.
+#[derive(Debug, Clone)]
+pub(crate) struct Damage {
+    pub(crate) file: PathBuf,
+    pub(crate) offset: u64,
+    /// Up to the last byte that is not zero.
+    pub(crate) bytes: u64,
+    pub(crate) reason: String,
+    /// Whether records follow, so that what is damaged was acknowledged.
+    pub(crate) is_followed: bool,
+    /// Segments after it.
+    later: Vec<Name>,
+}
+
+impl std::fmt::Display for Damage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let after = if self.is_followed { ", and records follow it" } else { "" };
+        write!(f, "{} from offset {} on: {}{after}", self.file.display(), self.offset, self.reason)
+    }
+}
+
+impl Recovery {
+    /// Reads the log from the record after `applied` on. No file is changed.
+    pub(crate) fn read(dir: &Path, store: &str, applied: RecordId) -> io::Result<Self> {
+        let mut names = segment::list(dir, store)?;
+        let next_segment = names.last().map_or(1, |last| last.number + 1);
+        // Those before the one that goes on from the state are there for readers alone.
+        let mut from = names.len();
+        while let Some(before) = from.checked_sub(1) {
+            from = before;
+            let first = names.get(from).map_or(Ok(None), first_number)?;
+            if first.is_some_and(|first| first <= applied.number + 1) {
+                break;
+            }
+        }
+        let (segments, unused) = Default::default();
+        let mut recovery = Self { applied, last: applied, last_heads: None, segments, unused, damage: None, next_segment };
+        for name in names.drain(from..) {
+            match &mut recovery.damage {
+                None => recovery.read_segment(name)?,
+                Some(damage) => {
+                    damage.is_followed |= first_number(&name)?.is_some();
+                    damage.later.push(name);
+                }
+            }
+        }
+        Ok(recovery)
+    }
+
+    /// Reads all records that are there, for a log whose state does not name the record that it has.
+    pub(crate) fn read_all(dir: &Path, store: &str) -> io::Result<Self> {
+        let mut headers = segment::list(dir, store)?.into_iter().filter_map(|name| first_header(&name).transpose());
+        let before = |first: Header| RecordId { number: first.id.number.saturating_sub(1), run: first.predecessor_run };
+        Self::read(dir, store, headers.next().transpose()?.map(before).unwrap_or_default())
+    }
+
+    fn read_segment(&mut self, name: Name) -> io::Result<()> {
+        let mut reader = SegmentReader::open(&name)?;
+        let (mut last, mut replayed_from, mut seen) = (None, None, 0);
+        let (offset, gap, fault) = loop {
+            let at = reader.at();
+            match reader.next()?.map(|record| (record.id.number, self.take(record))) {
+                Ok((number, Ok(()))) => {
+                    (last, seen) = (Some(at), number);
+                    if number > self.applied.number {
+                        replayed_from.get_or_insert(at);
+                    }
+                }
+                Ok((_, Err(gap))) => break (at, Some(gap), Fault::Nothing),
+                Err(fault) => match self.after_needless(&name, at, seen)? {
+                    Some(next) => reader = SegmentReader::open_at(&name, next)?,
+                    None => break (at, None, fault),
+                },
+            }
+        };
+        // What is not a header passes for one by chance; then its number is anything.
+        let after = After::look(&name, offset, self.last.number.saturating_add(1)..self.last.number.saturating_add(1 << 32))?;
+        let bytes = after.written_until - offset;
+        if bytes > 0 {
+            let foreign = if last.is_none() { foreign(&name)? } else { None };
+            let is_followed = after.next_record.is_some() || gap.is_some() || foreign.is_some();
+            let reason = gap.or(foreign).unwrap_or_else(|| fault.to_string());
+            self.damage = Some(Damage { file: name.path.clone(), offset, bytes, reason, is_followed, later: Vec::new() });
+        }
+        match last {
+            Some(last) => self.segments.push(Segment { name, replayed_from, last, end: offset }),
+            None => self.unused.push(name),
+        }
+        Ok(())
+    }
+
+    /// Where a record begins behind damage that the state has, or that is the first one that it lacks. `seen`: the last record before the damage.
+    fn after_needless(&self, name: &Name, from: u64, seen: u64) -> io::Result<Option<u64>> {
+        if seen >= self.applied.number {
+            return Ok(None);
+        }
+        Ok(After::look(name, from, seen + 1..self.applied.number.saturating_add(2))?.next_record)
+    }
+
+    /// Takes the next record, if it is the successor of the last one.
+    fn take(&mut self, record: Record) -> Result<(), String> {
+        let Record { id, predecessor_run, heads, .. } = record;
+        if id.number < self.applied.number || id == self.applied {
+            return Ok(());
+        }
+        if id.number != self.last.number + 1 {
+            return Err(format!("record {} follows record {}: a log file is missing, or was replaced", id.number, self.last.number));
+        }
+        if predecessor_run != self.last.run {
+            return Err(format!("record {} does not go on from the record before it: a log file was replaced", id.number));
+        }
+        (self.last, self.last_heads) = (id, Some(heads));
+        Ok(())
+    }
+
+    /// The last record, and its heads if the state does not have it.
+    pub(crate) fn last(&self) -> (RecordId, Option<&Bytes>) {
+        (self.last, self.last_heads.as_ref())
+    }
+
+    /// From where on nothing could be read, if there is such a place.
+    pub(crate) const fn damage(&self) -> Option<&Damage> {
+        self.damage.as_ref()
+    }
+
+    pub(super) const fn next_segment(&self) -> u64 {
+        self.next_segment
+    }
+
+    /// Gives every record that the state does not have, in order.
+    pub(crate) fn replay<E: From<io::Error>>(&self, mut take: impl FnMut(Record) -> Result<(), E>) -> Result<(), E> {
+        for segment in &self.segments {
+            let Some(from) = segment.replayed_from else { continue };
+            let mut reader = SegmentReader::open_at(&segment.name, from)?;
+            while reader.at() < segment.end {
+                take(reader.next()?.map_err(|fault| io::Error::new(io::ErrorKind::InvalidData, fault))?)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the log end with its last whole record, on disk. What lies behind it is set aside; says where.
+    pub(crate) fn cut(&self, set_aside: &Path) -> io::Result<Option<PathBuf>> {
+        let kept = self.damage.as_ref().map(|damage| keep(damage, set_aside)).transpose()?;
+        for name in &self.unused {
+            fs::remove_file(&name.path)?;
+        }
+        let Some(Segment { name, last, end, .. }) = self.segments.last() else { return Ok(kept) };
+        let file = OpenOptions::new().read(true).write(true).open(&name.path)?;
+        file.set_len(*end)?;
+        // What a killed process had not synced is in the page cache alone, and after a sync that failed another one proves nothing: the record
+        // is written again.
+        let mut record = vec![0; usize::try_from(end - last).map_err(io::Error::other)?];
+        file.read_exact_at(&mut record, *last)?;
+        file.write_all_at(&record, *last)?;
+        file.sync_all()?;
+        segment::sync_parent(&name.path)?;
+        Ok(kept)
+    }
+}
+
+/// Copies what can't be read, and moves the segments after it.
+fn keep(damage: &Damage, set_aside: &Path) -> io::Result<PathBuf> {
+    create_private_dir(set_aside)?;
+    let target = |path: &Path, offset| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let free = |number: &u32| {
+            let path = set_aside.join(format!("{name}-from-{offset}-{number}"));
+            (!path.exists()).then_some(path)
+        };
+        (1_u32..).find_map(|number| free(&number)).unwrap_or_default()
+    };
+    let kept = target(&damage.file, damage.offset);
+    let mut from = File::open(&damage.file)?;
+    from.seek(SeekFrom::Start(damage.offset))?;
+    let mut to = File::create_new(&kept)?;
+    io::copy(&mut from.take(damage.bytes), &mut to)?;
+    to.sync_all()?;
+    for name in &damage.later {
+        let path = &name.path;
+        // One that was prepared and never used holds nothing but zeros.
+        let is_empty = After::look(name, FIRST_RECORD, 0..0)?.written_until == FIRST_RECORD;
+        if is_empty { fs::remove_file(path)? } else { fs::rename(path, target(path, 0))? }
+    }
+    segment::sync_parent(&kept)?;
+    segment::sync_parent(&damage.file)?;
+    Ok(kept)
+}
+
+/// Why a segment without a first record is not this store's, if it is another's.
+fn foreign(name: &Name) -> io::Result<Option<String>> {
+    let mut header = Vec::new();
+    File::open(&name.path)?.take(FIRST_RECORD).read_to_end(&mut header)?;
+    Ok(name.fault(&header).filter(|_| header.iter().any(|byte| *byte != 0)))
+}
+
+/// The length without the zeros at the end. They are compared in pieces, since a start waits for it.
+pub(super) fn written_len(bytes: &[u8]) -> usize {
+    let mut written = bytes;
+    while let Some((rest, last)) = written.split_last_chunk()
+        && *last == [0_u8; 4096]
+    {
+        written = rest;
+    }
+    written.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+}
+
+/// What lies behind a place at which no record could be read.
+struct After {
+    written_until: u64,
+    /// Where the next header of a record begins.
+    next_record: Option<u64>,
+}
+
+impl After {
+    /// Looks for the header of a record with one of these numbers.
+    fn look(name: &Name, from: u64, numbers: Range<u64>) -> io::Result<Self> {
+        const PIECE: u64 = 1 << 20;
+        let mut file = File::open(&name.path)?;
+        let mut after = Self { written_until: from, next_record: None };
+        let mut piece = Vec::new();
+        for at in (from..file.metadata()?.len()).step_by(PIECE as usize) {
+            piece.clear();
+            file.seek(SeekFrom::Start(at))?;
+            // Pieces overlap by a header.
+            file.by_ref().take(PIECE + HEADER_BYTES as u64).read_to_end(&mut piece)?;
+            let written = written_len(&piece);
+            if written == 0 {
+                continue;
+            }
+            after.written_until = at + written as u64;
+            let header_at = |place: usize| Header::decode(piece.get(place..)?.first_chunk()?, name.seed(at + place as u64));
+            if after.next_record.is_none() && !numbers.is_empty() {
+                // The header that was tried already may be sound, and the rest of its record damaged.
+                let mut places = (0..piece.len()).step_by(ALIGNMENT as usize).filter(|place| at + *place as u64 > from);
+                let found = places.find(|place| header_at(*place).is_some_and(|header| numbers.contains(&header.id.number)));
+                after.next_record = found.map(|place| at + place as u64);
+            }
+        }
+        Ok(after)
+    }
+}

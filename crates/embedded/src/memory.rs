@@ -1,0 +1,176 @@
+//! `MemoryEngine`: the executable specification of [`Engine`]. Maps under one lock, and nothing clever: other engines are held
+//! against it. It keeps no files but the checkpoints it is asked for, ignores prefetched headers, and never waits for a disk.
+
+mod checkpoint;
+mod contents;
+mod records;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use bytes::Bytes;
+use foldhash::HashMap;
+use kvstore_storage::{Allowance, Budget, EngineError, Held, Position, ValueShare};
+use kvstore_types::{
+    Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp, Value, WriteBatch,
+    evaluate_restore, next_stamp,
+};
+use parking_lot::RwLock;
+
+use self::contents::{Contents, value_len};
+use crate::engine::{Engine, EngineStats, PrefetchedHeaders, Proposal, ReadTier, Reclaimable, Reclaimed};
+
+/// An engine in memory.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryEngine {
+    contents: RwLock<Contents>,
+    budget: Budget,
+}
+
+impl MemoryEngine {
+    /// One that takes what it reads out of a budget.
+    pub(crate) fn within(budget: Budget) -> Self {
+        Self { budget, ..Self::default() }
+    }
+}
+
+impl Engine for MemoryEngine {
+    fn name(&self) -> &'static str {
+        "memory"
+    }
+
+    fn apply(
+        &self,
+        group: &[Proposal],
+        proposed: Timestamp,
+        meta: &[(&str, &[u8])],
+    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+        let mut contents = self.contents.write();
+        let outcomes = group.iter().map(|proposal| Ok(contents.apply(&proposal.batch, proposed))).collect();
+        contents.carry(meta);
+        if group.is_empty() && !meta.is_empty() {
+            contents.position.stamp = contents.position.stamp.max(proposed);
+        }
+        Ok(outcomes)
+    }
+
+    fn reclaim(
+        &self,
+        due: &[Reclaimable],
+        certain: Timestamp,
+        proposed: Timestamp,
+        meta: &[(&str, &[u8])],
+    ) -> Result<Reclaimed, EngineError> {
+        let mut contents = self.contents.write();
+        contents.carry(meta);
+        let stamp = next_stamp(contents.position.stamp, proposed);
+        let mut entries = 0;
+        for Reclaimable { key, revision, .. } in due {
+            let ended = |(header, _): &(Header, Value)| header.revision == *revision && !header.is_live(stamp);
+            if contents.entries.get(key).is_some_and(ended) {
+                contents.entries.remove(key);
+                entries += 1;
+            }
+        }
+        let requests = contents.records.remove_ended(certain);
+        if entries + requests > 0 {
+            contents.position.stamp = stamp;
+        }
+        Ok(Reclaimed { entries, requests })
+    }
+
+    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp, meta: &[(&str, &[u8])]) -> Result<RestoreOutcome, EngineError> {
+        let mut contents = self.contents.write();
+        let current: Vec<_> = batch.items().iter().map(|item| contents.entries.get(&item.key).map(|(header, _)| *header)).collect();
+        let Position { revision, stamp } = contents.position;
+        let done = evaluate_restore(batch, &current, revision, stamp, proposed);
+        for item in done.entries {
+            contents.entries.insert(item.key.clone(), (item.header, item.value.clone()));
+        }
+        contents.position = Position { revision: done.revision, stamp: done.stamp };
+        contents.carry(meta);
+        Ok(done.outcome)
+    }
+
+    fn due(&self, after: Option<&Reclaimable>, now: Timestamp, limit: usize) -> Result<Vec<Reclaimable>, EngineError> {
+        let contents = self.contents.read();
+        let expired = contents.entries.iter().filter_map(|(key, (header, _))| {
+            let expires_at = header.expires_at.filter(|at| *at <= now)?;
+            Some(Reclaimable { expires_at, revision: header.revision, key: key.clone() })
+        });
+        let mut due: Vec<_> = expired.filter(|due| after.is_none_or(|after| due > after)).collect();
+        due.sort();
+        due.truncate(limit);
+        Ok(due)
+    }
+
+    fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> {
+        let mut contents = self.contents.write();
+        contents.position.stamp = stamp;
+        contents.carry(meta);
+        Ok(())
+    }
+
+    fn get(&self, key: &Key, projection: Projection, now: Timestamp, _tier: ReadTier) -> Result<Option<Entry>, EngineError> {
+        let Some(mut entry) = self.contents.read().get(key, projection, now) else { return Ok(None) };
+        let share = ValueShare::take(&self.budget, value_len(&entry))?;
+        entry.value = entry.value.map(|value| share.hold(value));
+        Ok(Some(entry))
+    }
+
+    fn prefetch(&self, batch: &WriteBatch, _tier: ReadTier) -> Result<PrefetchedHeaders, EngineError> {
+        let contents = self.contents.read();
+        Ok(PrefetchedHeaders {
+            generation: 0,
+            as_of: contents.position.revision,
+            headers: contents.headers(batch),
+            values: HashMap::default(),
+        })
+    }
+
+    fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+        let (contents, mut room) = (self.contents.read(), Allowance::of(&self.budget));
+        let now = now.max(contents.position.stamp);
+        let mut entries = Vec::with_capacity(keys.len());
+        for key in keys {
+            let entry = contents.get(key, Projection::Full, now);
+            entry.as_ref().map_or(Ok(()), |entry| room.take(key, value_len(entry)))?;
+            entries.push(entry);
+        }
+        Ok(room.hold(entries))
+    }
+
+    fn read_range(&self, scan: &RangeQuery, now: Timestamp, _tier: ReadTier) -> Result<Held<Page>, EngineError> {
+        let (contents, mut room) = (self.contents.read(), Allowance::of(&self.budget));
+        let page = contents.read_range(scan, now.max(contents.position.stamp), &mut room)?;
+        Ok(room.hold(page))
+    }
+
+    fn position(&self) -> Position {
+        self.contents.read().position
+    }
+
+    fn meta(&self, key: &str) -> Result<Option<Bytes>, EngineError> {
+        Ok(self.contents.read().meta.get(key).cloned())
+    }
+
+    fn flush(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
+        checkpoint::save(&self.contents.read(), dir)
+    }
+
+    fn replace(&self, dir: &Path) -> Result<(), EngineError> {
+        let contents = checkpoint::load(dir)?;
+        *self.contents.write() = contents;
+        Ok(())
+    }
+
+    fn stats(&self) -> EngineStats {
+        let contents = self.contents.read();
+        vec![("entries", contents.entries.len() as f64), ("idempotency_record_bytes", contents.records.bytes() as f64)]
+    }
+}

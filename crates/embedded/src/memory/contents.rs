@@ -1,0 +1,109 @@
+//! `Contents`: all that a memory engine holds, and what each operation does to it.
+
+use std::{collections::BTreeMap, convert::Infallible, ops::Bound};
+
+use bytes::Bytes;
+use kvstore_storage::{Allowance, EngineError, Position};
+use kvstore_types::{
+    Entry, Evaluation, Header, Key, Outcome, Page, Projection, RangeQuery, Timestamp, Value, WriteBatch, evaluate, next_stamp,
+};
+
+use super::records::Records;
+
+/// All that an engine holds, so that `replace` is one assignment.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Contents {
+    pub(super) position: Position,
+    pub(super) entries: BTreeMap<Key, (Header, Value)>,
+    pub(super) records: Records,
+    pub(super) meta: BTreeMap<String, Bytes>,
+}
+
+impl Contents {
+    pub(super) fn headers(&self, batch: &WriteBatch) -> Vec<Option<Header>> {
+        batch.items().iter().map(|item| self.entries.get(&item.key).map(|(header, _)| *header)).collect()
+    }
+
+    pub(super) fn apply(&mut self, batch: &WriteBatch, proposed: Timestamp) -> Outcome {
+        let revision = self.position.revision.next();
+        let stamp = next_stamp(self.position.stamp, proposed);
+        let current = self.headers(batch);
+        let record = batch.idempotency().and_then(|(key, _)| self.records.get(key));
+        let value = |key: &Key| Ok::<_, Infallible>(self.entries.get(key).map(|(_, value)| value.clone()).unwrap_or_default());
+        let Ok(Evaluation { outcome, changes, record }) = evaluate(batch, &current, value, record, revision, stamp);
+        if changes.is_empty() && record.is_none() {
+            return outcome;
+        }
+        self.position = Position { revision, stamp };
+        for change in changes {
+            match change.after {
+                // Copied: what was sent holds its share of the budget.
+                Some((header, Value { bytes, media_type })) => {
+                    let value = Value { bytes: Bytes::copy_from_slice(&bytes), media_type };
+                    self.entries.insert(change.item.key.clone(), (header, value))
+                }
+                None => self.entries.remove(&change.item.key),
+            };
+        }
+        if let (Some((key, _)), Some(record)) = (batch.idempotency(), record) {
+            self.records.insert(key.clone(), record);
+        }
+        outcome
+    }
+
+    pub(super) fn carry(&mut self, meta: &[(&str, &[u8])]) {
+        for (key, value) in meta {
+            self.meta.insert((*key).to_owned(), Bytes::copy_from_slice(value));
+        }
+    }
+
+    pub(super) fn get(&self, key: &Key, projection: Projection, now: Timestamp) -> Option<Entry> {
+        let (header, value) = self.entries.get(key)?;
+        header.is_live(now).then(|| shown(key, header, value, projection))
+    }
+
+    pub(super) fn read_range(&self, scan: &RangeQuery, now: Timestamp, room: &mut Allowance) -> Result<Page, EngineError> {
+        let (low, high) = match (&scan.after, scan.reverse) {
+            (None, _) => (Bound::Unbounded, Bound::Unbounded),
+            (Some(after), false) => (Bound::Excluded(after), Bound::Unbounded),
+            (Some(after), true) => (Bound::Unbounded, Bound::Excluded(after)),
+        };
+        let span = self.entries.range::<Key, _>((low, high)).filter(|(key, _)| scan.range.contains(key));
+        if scan.reverse { self.page(span.rev(), scan, now, room) } else { self.page(span, scan, now, room) }
+    }
+
+    /// Examines records in order until the page is full. A full page has a `next` only if another record follows in the range.
+    fn page<'a>(
+        &self,
+        span: impl Iterator<Item = (&'a Key, &'a (Header, Value))>,
+        scan: &RangeQuery,
+        now: Timestamp,
+        room: &mut Allowance,
+    ) -> Result<Page, EngineError> {
+        let mut page = Page { applied: self.position.revision, ..Page::default() };
+        let (mut examined, mut last) = (0, None);
+        for (key, (header, value)) in span {
+            let is_shown = header.is_live(now) && scan.selects(key.as_str());
+            let entry = is_shown.then(|| shown(key, header, value, scan.projection));
+            let is_full = page.entries.len() >= scan.limit || examined >= scan.records_max();
+            if is_full || !entry.as_ref().map_or(Ok(true), |entry| room.take_for_page(key, value_len(entry)))? {
+                page.next = last;
+                break;
+            }
+            examined += 1;
+            page.entries.extend(entry);
+            last = Some(key.clone());
+        }
+        Ok(page)
+    }
+}
+
+/// An entry as a reader sees it.
+fn shown(key: &Key, header: &Header, Value { bytes, media_type }: &Value, projection: Projection) -> Entry {
+    let value = (projection == Projection::Full).then(|| bytes.clone());
+    Entry { key: key.clone(), header: *header, media_type: media_type.clone(), value }
+}
+
+pub(super) fn value_len(entry: &Entry) -> u64 {
+    entry.value.as_ref().map_or(0, |value| value.len() as u64)
+}

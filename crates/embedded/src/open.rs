@@ -1,0 +1,245 @@
+//! Opening a store: the one place of this crate that names concrete backends.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use kvstore_storage::{BackupDir, BackupError, Budget, CheckObserver, Checked, Clock, EngineError, OpenError, Position, Store};
+use kvstore_types::{FeedCursor, Timestamp};
+
+use crate::{
+    cluster::{
+        Accept, ClusterStore, Membership, Parts, Proposals, QuorumLog, RAFT, RaftLog, Replica, StateMachine, alone, catch_up, entry_id,
+        node_id, settle_alone,
+    },
+    config::EmbeddedConfig,
+    data_dir,
+    durable::{LogOf, RocksEngine},
+    engine::Engine,
+    log::{
+        change_feed::ChangeFeed,
+        wal::{RecordId, mark},
+    },
+    memory::MemoryEngine,
+    rocksdb,
+    store::Embedded,
+};
+pub use crate::{data_dir::identity::DATA_FORMAT, disk::file_system::trims_at_once};
+
+/// Opens, or makes, the embedded store in a data directory. Blocks while the log is checked and replayed.
+///
+/// # Errors
+/// See [`OpenError`]; nothing is changed on disk then.
+pub fn open_embedded(config: &EmbeddedConfig, clock: Arc<dyn Clock>) -> Result<Arc<dyn Store>, OpenError> {
+    let engine = RocksEngine::open(config)?;
+    let store = Embedded::start(engine, clock, config.reclaim_every).map_err(|error| OpenError::Other(error.to_string()))?;
+    Ok(store)
+}
+
+/// Opens, or makes, a node of a cluster in a data directory, and gives what takes connections of the other nodes. Blocks while the log is read.
+///
+/// # Errors
+/// See [`OpenError`].
+pub fn open_cluster(config: &EmbeddedConfig, clock: Arc<dyn Clock>, membership: Membership) -> Result<(Arc<dyn Store>, Accept), OpenError> {
+    if config.data_dir.join(mark::ACCEPT).exists() {
+        tracing::warn!(
+            "ACCEPT_LOSS is for a single node and changes nothing here: a node of a cluster that lost something has to be replaced"
+        );
+    }
+    let (engine, Opened { log, raft_log, proposals, applied, begins }) = open_member(config)?;
+    let id = node_id(engine.id())?;
+    match entry_id(applied).filter(|_| raft_log.is_new()) {
+        Some(last) if begins => raft_log.begin_after(last, id),
+        // It has forgotten its vote, and what it promised to keep.
+        Some(_) => return Err(log_is_missing(&config.data_dir)),
+        None => {}
+    }
+    let parts = Parts { id, engine: Arc::new(engine), log, raft_log, proposals, budget: config.budget.clone() };
+    let started = ClusterStore::start(parts, membership, clock, config.reclaim_every);
+    let (store, accept) = started.map_err(|error| OpenError::Other(error.to_string()))?;
+    Ok((store, accept))
+}
+
+/// What to do where a node's log is not what it was.
+const ELSEWHERE: &str =
+    "Put its files back; or remove the data directory, and have the node replaced (`kvstore cluster replace`): the others have its data";
+/// What was opened beside a node's engine.
+struct Opened {
+    log: Arc<QuorumLog>,
+    raft_log: RaftLog,
+    proposals: Arc<Proposals>,
+    applied: RecordId,
+    begins: bool,
+}
+
+fn log_is_missing(root: &Path) -> OpenError {
+    OpenError::Incomplete(format!("the cluster's log in {} is missing. Nothing was changed. {ELSEWHERE}", root.join(RAFT).display()))
+}
+
+fn open_member(config: &EmbeddedConfig) -> Result<(RocksEngine, Opened), OpenError> {
+    let mut opened = None;
+    let engine = RocksEngine::open_member(config, &mut |LogOf { root, identity, applied, begins }| {
+        // The first start made it before it named the database. Also a node that has nothing in tables yet may have promised something.
+        if !begins && root.join("CURRENT").exists() && !root.join(RAFT).exists() {
+            return Err(log_is_missing(root));
+        }
+        let raft_log = RaftLog::open(&root.join(RAFT), identity, entry_id(applied).as_ref(), config.changes_kept);
+        let raft_log = raft_log.map_err(|error| match error.kind() {
+            std::io::ErrorKind::InvalidData => {
+                OpenError::Damaged(format!("the cluster's log in {}: {error}. Nothing was changed. {ELSEWHERE}", root.join(RAFT).display()))
+            }
+            _ => OpenError::Other(format!("the cluster's log can't be opened: {error}")),
+        })?;
+        let end = FeedCursor { record: applied.number, run: applied.run, ..FeedCursor::default() };
+        let feed = Arc::new(ChangeFeed::new(Arc::new(raft_log.clone()), end, config.budget.part(config.budget.limit() / 2)));
+        let proposals = Arc::new(Proposals::default());
+        let log = Arc::new(QuorumLog::new(feed, raft_log.clone(), Arc::clone(&proposals)));
+        opened = Some(Opened { log: Arc::clone(&log), raft_log, proposals, applied, begins });
+        Ok(log)
+    })?;
+    Ok((engine, opened.ok_or_else(|| OpenError::Other("its log was not opened".into()))?))
+}
+
+/// Makes the data of a single node, which no process uses, those of the first node of a cluster: that node serves alone until others are taken in.
+/// `url` is where they reach it. Blocks.
+///
+/// # Errors
+/// See [`OpenError`].
+pub fn begin_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenError> {
+    must_exist(config)?;
+    let engine = RocksEngine::open(config)?;
+    let other = |error: EngineError| OpenError::Other(error.to_string());
+    let meta = alone(engine.id(), url)?;
+    let meta: Vec<_> = meta.iter().map(|(name, value)| (&**name, &**value)).collect();
+    engine.set_stamp(engine.position().stamp, &meta).map_err(other)?;
+    engine.begin_cluster(engine.id()).map_err(other)
+}
+
+/// Makes what one node of a cluster has, which no process uses, the beginning of a new cluster: for when a majority of the others is lost for
+/// good. `url` is where others will reach it; without it, where they did. Blocks.
+///
+/// # Errors
+/// See [`OpenError`].
+pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(), OpenError> {
+    must_exist(config)?;
+    let (engine, Opened { log, raft_log, proposals, .. }) = open_member(config)?;
+    let before = node_id(engine.id())?;
+    let other = |error: EngineError| OpenError::Other(error.to_string());
+    let (engine, id) = (Arc::new(engine), data_dir::new_id().map_err(|error| OpenError::Other(error.to_string()))?);
+    let replica: Arc<dyn Replica> = Arc::clone(&engine) as _;
+    let state = StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), proposals).map_err(other)?;
+    catch_up(&*replica, &raft_log, &state, u64::MAX)?;
+    let url = url.map(str::to_owned).or_else(|| state.url_of(before));
+    let url = url.ok_or_else(|| OpenError::Other("it was never a part of a cluster".into()))?;
+    settle_alone(&*replica, alone(&id, &url)?, &config.data_dir)?;
+    engine.begin_cluster(&id).map_err(other)
+}
+
+/// A cluster begins with what is there, and not with nothing.
+fn must_exist(config: &EmbeddedConfig) -> Result<(), OpenError> {
+    let (path, exists) = (config.data_dir.clone(), config.data_dir.join("IDENTITY").exists());
+    if exists { Ok(()) } else { Err(OpenError::Unusable { path, reason: "there is no store in it".into() }) }
+}
+
+/// A store in memory alone: the executable specification. For tests and trials; it forgets everything.
+///
+/// # Errors
+/// The system gives no thread.
+pub fn open_memory(clock: Arc<dyn Clock>, reclaim_every: Option<Duration>) -> std::io::Result<Arc<dyn Store>> {
+    let store = Embedded::start(MemoryEngine::default(), clock, reclaim_every)?;
+    Ok(store)
+}
+
+/// The same with a memory budget, out of which it takes what it reads.
+///
+/// # Errors
+/// The system gives no thread.
+pub fn open_memory_within(budget: Budget, clock: Arc<dyn Clock>) -> std::io::Result<Arc<dyn Store>> {
+    let store = Embedded::start(MemoryEngine::within(budget), clock, None)?;
+    Ok(store)
+}
+
+/// Opens, or makes, the engine in a data directory, for whoever orders writes by other means than the embedded store.
+///
+/// # Errors
+/// See [`OpenError`]; nothing is changed on disk then.
+pub fn open_engine(config: &EmbeddedConfig) -> Result<Arc<dyn Engine>, OpenError> {
+    Ok(Arc::new(RocksEngine::open(config)?))
+}
+
+/// What a restore made.
+#[derive(Debug)]
+pub struct Restored {
+    /// The identity of the new store: it is not the one that the backup was taken from.
+    pub identity: String,
+    /// The position of its contents.
+    pub position: Position,
+}
+
+/// The position of a database that lies in this directory, such as a checkpoint's. It is opened to find out, for reading alone:
+/// nothing in the directory changes. Blocks.
+///
+/// # Errors
+/// See [`OpenError`].
+pub fn read_position(database: &Path) -> Result<Position, OpenError> {
+    Ok(rocksdb::reached(database)?.position)
+}
+
+/// Makes a data directory from a backup. `progress` is told the bytes of each piece. Blocks.
+///
+/// # Errors
+/// The backup is damaged, the directory holds data or is in use, or it can't be written. What was made is removed then.
+pub fn restore_embedded(backup: &BackupDir, data_dir: &Path, progress: &mut dyn FnMut(u64)) -> Result<Restored, BackupError> {
+    let restoring = data_dir::Restoring::begin(data_dir)?;
+    let reached = rocksdb::reached(&backup.files()).map_err(damaged_backup)?;
+    let position = reached.position;
+    if position.revision < backup.manifest().revision() {
+        let (found, promised) = (position.revision, backup.manifest().revision());
+        return Err(BackupError::Damaged(format!("it ends at revision {found}, and was written with {promised}")));
+    }
+    backup.copy_to(&restoring.database(), progress)?;
+    let identity = restoring
+        .finish(&backup.manifest().identity, reached)
+        .map_err(|source| BackupError::Write { path: data_dir.to_owned(), source })?;
+    Ok(Restored { identity, position })
+}
+
+/// The identity of the store in a data directory that no process uses. Nothing is changed.
+///
+/// # Errors
+/// See [`OpenError`].
+pub fn identify(data_dir: &Path) -> Result<String, OpenError> {
+    data_dir::identify(data_dir)
+}
+
+/// When the store in a data directory that no process uses was last written, by the clock of then; `None` where that can't be told. Nothing
+/// is changed. Blocks.
+#[must_use]
+pub fn last_write(data_dir: &Path) -> Option<Timestamp> {
+    rocksdb::last_write(data_dir)
+}
+
+/// Reads everything in a data directory that no process uses, and changes nothing. Damage is a finding, not an error. Blocks.
+///
+/// # Errors
+/// The directory is in use, not ours, or of a newer version.
+pub fn check_embedded(data_dir: &Path, observer: &mut dyn CheckObserver) -> Result<Checked, OpenError> {
+    rocksdb::check_data_dir(data_dir, observer)
+}
+
+/// The same for a database that lies in this directory, such as a checkpoint's, with this much memory in MiB.
+pub fn check_database(database: &Path, memory_mb: u64, observer: &mut dyn CheckObserver) -> Checked {
+    rocksdb::check_database(database, memory_mb, observer)
+}
+
+/// A damaged database in a backup is a damaged backup.
+fn damaged_backup(error: OpenError) -> BackupError {
+    match error {
+        OpenError::Damaged(reason) | OpenError::Other(reason) => BackupError::Damaged(reason),
+        error => error.into(),
+    }
+}
+
+/// An engine in memory alone.
+#[must_use]
+pub fn open_memory_engine() -> Arc<dyn Engine> {
+    Arc::new(MemoryEngine::default())
+}

@@ -1,0 +1,256 @@
+//! A thread pool for reads that wait for the disk, so that no async worker does.
+//!
+//! They are few. A thread that is done takes the next read that waits, and of the sleeping ones one is woken at a time, which wakes
+//! the next if more reads wait once it is there: waking costs about as much as a read that the system's page cache answers, and
+//! until the first one runs a busy thread may have done what it was woken for.
+//! The last to fall asleep is the first to be woken: a walk through the data then stays on one thread, with its warm caches and
+//! its allocator's memory, where taking turns would leave memory with every thread.
+//! A thread that has read a large answer ends, and another takes its place: the allocator keeps what a thread had, also once the answer is
+//! sent, until that thread allocates again or ends.
+//! They know nothing of engines; a read brings what it needs, so that an idle thread keeps no data directory open.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_storage::{
+    EngineError, StoreError,
+    limits::{READ_QUEUE_MAX, READ_WAIT_MS_MAX},
+};
+use parking_lot::{Condvar, Mutex};
+use tokio::{sync::oneshot, time::timeout};
+
+use crate::fifo::Fifo;
+
+/// Says how many bytes were read.
+type Job = Box<dyn FnOnce() -> u64 + Send>;
+
+/// What a thread may have read and go on. A page of many small entries takes less: a walk through the data stays on one thread.
+const LARGE_BYTES: u64 = 4 << 20;
+
+/// A bounded number of threads, and the queue before them.
+pub(crate) struct ReaderThreads(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<ReadQueue>,
+}
+
+#[derive(Default)]
+struct ReadQueue {
+    jobs: Fifo<Job>,
+    /// The sleeping threads, the last to fall asleep at the end. Whoever wakes one takes it out.
+    asleep: Vec<Arc<Condvar>>,
+    /// A thread was woken and has not taken a read yet.
+    waking: bool,
+    stopped: bool,
+}
+
+impl ReaderThreads {
+    /// Starts so many threads.
+    ///
+    /// # Errors
+    /// The system gives no thread.
+    pub(crate) fn start(name: &str, threads: usize) -> std::io::Result<Self> {
+        let readers = Self(Arc::default());
+        for number in 0..threads {
+            readers.0.start_thread(format!("{name}-{number}"))?;
+        }
+        Ok(readers)
+    }
+
+    /// Runs a read on one of the threads. A caller that goes away before its turn takes the read with it, and what it holds. `size` tells
+    /// how many bytes it brought.
+    ///
+    /// # Errors
+    /// The queue is full, the read did not end in time, or it failed.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        size: fn(&T) -> u64,
+        read: impl FnOnce() -> Result<T, EngineError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (reply, answer) = oneshot::channel();
+        let job = move || {
+            if reply.is_closed() {
+                return 0;
+            }
+            let done = read();
+            let bytes = done.as_ref().map_or(0, size);
+            // Whoever asked may have gone away meanwhile.
+            let _ = reply.send(done);
+            bytes
+        };
+        let mut place = QueueSlot { shared: &self.0, number: Some(self.0.queue(Box::new(job))?) };
+        let answered = timeout(Duration::from_millis(READ_WAIT_MS_MAX), answer).await;
+        if answered.is_ok() {
+            place.number = None;
+        }
+        match answered {
+            Ok(Ok(done)) => done.map_err(StoreError::from),
+            Ok(Err(_)) => Err(StoreError::Read("the read broke off".into())),
+            Err(_) => Err(StoreError::Unavailable("the disk did not answer in time".into())),
+        }
+    }
+}
+
+/// A read's place in the queue. The read leaves with it.
+struct QueueSlot<'a> {
+    shared: &'a Shared,
+    /// `None` once the read was made.
+    number: Option<u64>,
+}
+
+impl Drop for QueueSlot<'_> {
+    fn drop(&mut self) {
+        // Freed after the lock is given back.
+        let _read = self.number.and_then(|number| self.shared.state.lock().jobs.remove(number));
+    }
+}
+
+impl Drop for ReaderThreads {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.stopped = true;
+        // Nobody waits for these any more.
+        state.jobs = Fifo::default();
+        for thread in state.asleep.drain(..) {
+            thread.notify_one();
+        }
+    }
+}
+
+impl ReadQueue {
+    /// Takes out the thread to wake, unless one is on its way: that one wakes the next if there is need.
+    fn wake(&mut self) -> Option<Arc<Condvar>> {
+        if self.waking {
+            return None;
+        }
+        let sleeper = self.asleep.pop();
+        self.waking = sleeper.is_some();
+        sleeper
+    }
+}
+
+impl Shared {
+    fn queue(&self, job: Job) -> Result<u64, StoreError> {
+        let mut state = self.state.lock();
+        if state.jobs.len() >= READ_QUEUE_MAX {
+            return Err(StoreError::Overloaded("too many reads are waiting for the disk"));
+        }
+        let place = state.jobs.push(job);
+        let sleeper = state.wake();
+        drop(state);
+        if let Some(sleeper) = sleeper {
+            sleeper.notify_one();
+        }
+        Ok(place)
+    }
+
+    fn start_thread(self: &Arc<Self>, name: String) -> std::io::Result<()> {
+        let shared = Arc::clone(self);
+        std::thread::Builder::new().name(name.clone()).spawn(move || shared.work_off(name)).map(drop)
+    }
+
+    fn work_off(self: &Arc<Self>, name: String) {
+        let wake = Arc::new(Condvar::new());
+        let mut state = self.state.lock();
+        while !state.stopped {
+            if let Some(job) = state.jobs.pop_if(|_| true) {
+                let sleeper = if state.jobs.is_empty() { None } else { state.wake() };
+                drop(state);
+                if let Some(sleeper) = sleeper {
+                    sleeper.notify_one();
+                }
+                // A panic is the caller's, who sees the read break off; the thread goes on.
+                let bytes = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or(0);
+                if bytes > LARGE_BYTES && self.start_thread(name.clone()).is_ok() {
+                    return;
+                }
+                state = self.state.lock();
+            } else {
+                state.asleep.push(Arc::clone(&wake));
+                wake.wait(&mut state);
+                state.waking = false;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_read_that_panics_is_an_error_and_the_thread_goes_on() {
+        let readers = ReaderThreads::start("test", 1).expect("a thread");
+        let broken = readers.run(|_| 0, || -> Result<(), EngineError> { panic!("a read that panics") }).await;
+        assert!(matches!(broken, Err(StoreError::Read(_))), "{broken:?}");
+        assert_eq!(readers.run(|_| 0, || Ok(7)).await.expect("an answer"), 7);
+    }
+
+    #[tokio::test]
+    async fn a_thread_that_read_a_large_answer_ends_with_what_its_allocator_keeps() {
+        let readers = ReaderThreads::start("test", 1).expect("a thread");
+        let read = |size: fn(&_) -> u64| readers.run(size, || Ok(std::thread::current().id()));
+        let first = read(|_| LARGE_BYTES).await.expect("an answer");
+        assert_eq!(read(|_| LARGE_BYTES + 1).await.expect("an answer"), first, "it goes on after what is not large");
+        assert_ne!(read(|_| 0).await.expect("an answer"), first);
+    }
+
+    #[tokio::test]
+    async fn as_many_reads_as_there_are_threads_wait_for_the_disk_at_once() {
+        const THREADS: usize = 4;
+        let readers = ReaderThreads::start("test", THREADS).expect("threads");
+        for _ in 0..100 {
+            let together = Arc::new(std::sync::Barrier::new(THREADS));
+            let one = || {
+                let together = Arc::clone(&together);
+                readers.run(
+                    |_| 0,
+                    move || {
+                        together.wait();
+                        Ok(())
+                    },
+                )
+            };
+            let all = futures_util::future::try_join_all((0..THREADS).map(|_| one()));
+            timeout(Duration::from_secs(10), all).await.expect("none waits for another's end").expect("no error");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_full_queue_is_overload_and_whoever_went_away_is_not_read_for() {
+        let readers = ReaderThreads::start("test", 1).expect("a thread");
+        let (started, has_started) = mpsc::channel();
+        let (release, released) = mpsc::channel::<()>();
+        let block = readers.run(
+            |_| 0,
+            move || {
+                started.send(()).expect("the test waits");
+                released.recv().map_err(|error| EngineError::Read(error.to_string()))
+            },
+        );
+        tokio::pin!(block);
+        assert!(futures_util::poll!(&mut block).is_pending());
+        has_started.recv().expect("the read starts");
+        let held = Arc::new(());
+        let read = || {
+            let held = Arc::clone(&held);
+            Box::pin(readers.run(|_| 0, move || Err::<(), _>(EngineError::Read(format!("{held:?}")))))
+        };
+        let mut waiting: Vec<_> = (0..READ_QUEUE_MAX).map(|_| read()).collect();
+        for one in &mut waiting {
+            assert!(futures_util::poll!(one).is_pending());
+        }
+        let refused = readers.run(|_| 0, || Ok(())).await;
+        assert!(matches!(refused, Err(StoreError::Overloaded(_))), "{refused:?}");
+        // Whoever waits goes away: its reads must not be made, nor held until their turn comes.
+        drop(waiting);
+        assert_eq!(Arc::strong_count(&held), 1, "a read that nobody waits for holds what it was given");
+        assert_eq!(readers.0.state.lock().jobs.len(), 0, "it has no place in the queue");
+        release.send(()).expect("the read waits");
+        block.await.expect("the first read ends");
+        let answer = timeout(Duration::from_secs(10), readers.run(|_| 0, || Ok(7))).await;
+        assert_eq!(answer.expect("an answer in time").expect("an answer"), 7);
+    }
+}

@@ -1,0 +1,218 @@
+//! `Reads`: reading an engine from async tasks: the entry cache and what the engine has in memory on the async worker, then the disk on a
+//! thread of a pool.
+//!
+//! It must not know who writes, nor what time it is: each read is given the store time that expiry follows.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kvstore_storage::{Checkpoint, EngineError, Held, NO_CHANGES, StoreError};
+use kvstore_types::{Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp, WriteBatch};
+
+use crate::{
+    checkpoint,
+    engine::{Engine, PrefetchedHeaders, ReadTier, WriteAvailability},
+    limits::{CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, NEAR_ENTRIES_MAX, READ_THREADS, SCAN_THREADS},
+    log::change_feed::{Found, Woken},
+    memory_hit_rate::MemoryHitRate,
+    reader_threads::ReaderThreads,
+};
+
+/// The reading side of a store.
+pub(crate) struct Reads<E: Engine> {
+    engine: Arc<E>,
+    /// For single keys, and for pages, which hold more memory each.
+    reads: ReaderThreads,
+    scans: ReaderThreads,
+    /// For listeners that are behind.
+    changes: ReaderThreads,
+    read_hits: MemoryHitRate,
+    scan_hits: MemoryHitRate,
+}
+
+impl<E: Engine> Reads<E> {
+    /// Starts the threads.
+    pub(crate) fn start(engine: Arc<E>) -> std::io::Result<Self> {
+        let (reads, scans) = (ReaderThreads::start("reader", READ_THREADS)?, ReaderThreads::start("scanner", SCAN_THREADS)?);
+        let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
+        Ok(Self { engine, reads, scans, changes, read_hits: MemoryHitRate::default(), scan_hits: MemoryHitRate::default() })
+    }
+
+    /// Runs a read of single keys where it need not wait.
+    fn read_from_memory<T>(&self, read: impl Fn(ReadTier) -> Result<T, EngineError>) -> Result<T, EngineError> {
+        match read(ReadTier::Cache) {
+            Err(EngineError::WouldBlock) => ask(&self.read_hits, || read(ReadTier::Memory)),
+            cached => cached,
+        }
+    }
+
+    /// Runs a read on a reader's thread.
+    async fn read_from_disk<T: Send + 'static>(
+        &self,
+        readers: &ReaderThreads,
+        size: fn(&T) -> u64,
+        read: impl FnOnce(&E) -> Result<T, EngineError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let engine = Arc::clone(&self.engine);
+        readers.run(size, move || read(&engine)).await
+    }
+
+    /// What the committer would have to read, loaded by the request's own task.
+    pub(crate) async fn headers(&self, batch: &Arc<WriteBatch>) -> Result<PrefetchedHeaders, StoreError> {
+        let near = if batch.items().len() <= NEAR_ENTRIES_MAX {
+            self.read_from_memory(|tier| self.engine.prefetch(batch, tier))
+        } else {
+            Err(EngineError::WouldBlock)
+        };
+        match near {
+            Err(EngineError::WouldBlock) => {
+                let batch = Arc::clone(batch);
+                self.read_from_disk(&self.reads, prefetched_bytes, move |engine| engine.prefetch(&batch, ReadTier::Disk)).await
+            }
+            near => near.map_err(StoreError::from),
+        }
+    }
+
+    pub(crate) async fn read(&self, key: &Key, projection: Projection, now: Timestamp) -> Result<Option<Entry>, StoreError> {
+        match self.read_from_memory(|tier| self.engine.get(key, projection, now, tier)) {
+            Err(EngineError::WouldBlock) => {
+                let key = key.clone();
+                self.read_from_disk(&self.reads, value_bytes, move |engine| engine.get(&key, projection, now, ReadTier::Disk)).await
+            }
+            near => near.map_err(StoreError::from),
+        }
+    }
+
+    pub(crate) async fn read_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+        let keys = keys.to_vec();
+        self.read_from_disk(&self.scans, held_bytes, move |engine| engine.get_many(&keys, now)).await
+    }
+
+    pub(crate) async fn read_range(&self, scan: &RangeQuery, now: Timestamp) -> Result<Held<Page>, StoreError> {
+        let near = if scan.limit <= NEAR_ENTRIES_MAX {
+            ask(&self.scan_hits, || self.engine.read_range(scan, now, ReadTier::Memory))
+        } else {
+            Err(EngineError::WouldBlock)
+        };
+        match near {
+            Err(EngineError::WouldBlock) => {
+                let scan = scan.clone();
+                self.read_from_disk(&self.scans, held_bytes, move |engine| engine.read_range(&scan, now, ReadTier::Disk)).await
+            }
+            near => near.map_err(StoreError::from),
+        }
+    }
+
+    pub(crate) async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
+        match self.engine.room() {
+            WriteAvailability::Enough => {}
+            // Before files are copied, memory is written to disk; and what a copy holds on to can't be freed meanwhile.
+            WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => return Err(StoreError::NoSpace(shortage)),
+            WriteAvailability::Damaged => return Err(StoreError::DamageFound),
+        }
+        let engine = Arc::clone(&self.engine);
+        tokio::task::spawn_blocking(move || checkpoint::make(&*engine)).await.map_err(|error| StoreError::Checkpoint(error.to_string()))?
+    }
+
+    pub(crate) async fn changes(&self, mut query: FeedQuery, wait: Duration) -> Result<Held<FeedPage>, StoreError> {
+        let changes = self.engine.change_feed().ok_or(NO_CHANGES)?;
+        let deadline = tokio::time::Instant::now() + wait;
+        let search = Search { end: changes.end().record, until: Instant::now() + Duration::from_millis(CHANGES_SEARCH_MS_MAX) };
+        let mut found = Found::default();
+        loop {
+            let mut page = match changes.read(&query, &found, ReadTier::Memory) {
+                Err(EngineError::WouldBlock) => {
+                    let (changes, query, found) = (Arc::clone(&changes), query.clone(), found.clone());
+                    self.read_from_disk(&self.changes, held_bytes, move |_| changes.read(&query, &found, ReadTier::Disk)).await?
+                }
+                near => near?,
+            };
+            if !page.value.events.is_empty() || search.is_over(&page.value.next, deadline.into()) {
+                return Ok(page);
+            }
+            query.after = page.value.next;
+            let Some(mut waiting) = changes.wait(&query) else { continue };
+            match waiting.until(deadline).await {
+                Ok(Woken { after, turn }) => {
+                    query.after = after;
+                    if turn > Instant::now() {
+                        tokio::time::sleep_until(turn.into()).await;
+                    }
+                    found = waiting.found();
+                }
+                Err(end) => {
+                    page.value.next = end;
+                    return Ok(page);
+                }
+            }
+        }
+    }
+
+    /// Reads something small, and says how long it took.
+    pub(crate) async fn probe(&self) -> Result<Duration, StoreError> {
+        let start = Instant::now();
+        // Not through the readers' queue: an overloaded node is still healthy.
+        let engine = Arc::clone(&self.engine);
+        tokio::task::spawn_blocking(move || engine.meta("probe")).await.map_err(|error| StoreError::Read(error.to_string()))??;
+        Ok(start.elapsed())
+    }
+}
+
+/// A listener's search through changes that are not for it.
+struct Search {
+    /// The last record when it began.
+    end: u64,
+    /// A listener that is far behind has an answer then, which moves its cursor on.
+    until: Instant,
+}
+
+impl Search {
+    /// Whether there was nothing up to this place is an answer: before the end only once it took long, and after that once the listener
+    /// does not wait any more.
+    fn is_over(&self, next: &FeedCursor, deadline: Instant) -> bool {
+        Instant::now() >= if next.record < self.end { self.until } else { deadline }
+    }
+}
+
+/// What reading an entry took: a large value is there as a block from disk, unpacked, and as a copy.
+fn value_bytes(entry: &Option<Entry>) -> u64 {
+    entry.as_ref().and_then(|entry| entry.value.as_ref()).map_or(0, |value| value.len() as u64 * 3)
+}
+
+/// The same of the values that patches are made of.
+fn prefetched_bytes(read: &PrefetchedHeaders) -> u64 {
+    read.values.values().map(|value| value.len() as u64 * 3).sum()
+}
+
+fn held_bytes<T>(read: &Held<T>) -> u64 {
+    read.share.bytes()
+}
+
+/// Asks memory where that is worth it.
+fn ask<T>(near: &MemoryHitRate, read: impl FnOnce() -> Result<T, EngineError>) -> Result<T, EngineError> {
+    if !near.is_worth_asking() {
+        return Err(EngineError::WouldBlock);
+    }
+    let answer = read();
+    near.note(!matches!(answer, Err(EngineError::WouldBlock)));
+    answer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One that was 66 seconds behind had no answer before its client gave up, and began again from the same place.
+    #[test]
+    fn a_search_through_the_changes_of_others_has_an_end() {
+        let (now, later) = (Instant::now(), Instant::now() + Duration::from_secs(3_600));
+        let at = |record| FeedCursor { record, ..FeedCursor::default() };
+        let search = |until| Search { end: 9, until };
+        assert!(search(now).is_over(&at(8), later), "it took long, and the listener would wait");
+        assert!(!search(later).is_over(&at(8), now), "there may be something before the end");
+        assert!(search(later).is_over(&at(9), now), "there is nothing, and the listener does not wait");
+        assert!(!search(now).is_over(&at(9), later), "it waits for something new");
+    }
+}

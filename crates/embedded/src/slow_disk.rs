@@ -1,0 +1,73 @@
+//! For tests: an engine over a disk that stands still while a test wants it to.
+#![cfg(test)]
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kvstore_storage::{EngineError, Held, Position};
+use kvstore_types::{Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp, WriteBatch};
+use tokio::{
+    sync::{Mutex, Semaphore},
+    time::timeout,
+};
+
+use crate::{
+    engine::{Engine, EngineStats, PrefetchedHeaders, Proposal, ReadTier, Reclaimable, Reclaimed},
+    memory::MemoryEngine,
+};
+
+/// An engine whose groups wait for as long as a test holds its disk.
+pub(crate) struct SlowDisk {
+    inner: MemoryEngine,
+    disk: Arc<Mutex<()>>,
+    /// Gets a permit for each group that has begun.
+    begun: Arc<Semaphore>,
+}
+
+impl Default for SlowDisk {
+    fn default() -> Self {
+        Self { inner: MemoryEngine::default(), disk: Arc::default(), begun: Arc::new(Semaphore::new(0)) }
+    }
+}
+
+impl SlowDisk {
+    /// The disk, for a test to hold.
+    pub(crate) fn disk(&self) -> Arc<Mutex<()>> {
+        Arc::clone(&self.disk)
+    }
+
+    /// For [`has_begun`].
+    pub(crate) fn begun(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.begun)
+    }
+}
+
+/// Waits for the next group to begin.
+pub(crate) async fn has_begun(groups: &Semaphore) {
+    let begun = timeout(Duration::from_secs(60), groups.acquire()).await;
+    begun.expect("a group begins in time").expect("the semaphore stays open").forget();
+}
+
+#[rustfmt::skip]
+impl Engine for SlowDisk {
+    fn name(&self) -> &'static str { "slow disk" }
+    fn apply(&self, group: &[Proposal], proposed: Timestamp, meta: &[(&str, &[u8])]) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+        self.begun.add_permits(1);
+        let _disk = self.disk.blocking_lock();
+        self.inner.apply(group, proposed, meta)
+    }
+    fn reclaim(&self, due: &[Reclaimable], certain: Timestamp, proposed: Timestamp, meta: &[(&str, &[u8])]) -> Result<Reclaimed, EngineError> { self.inner.reclaim(due, certain, proposed, meta) }
+    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp, meta: &[(&str, &[u8])]) -> Result<RestoreOutcome, EngineError> { self.inner.restore(batch, proposed, meta) }
+    fn due(&self, after: Option<&Reclaimable>, now: Timestamp, limit: usize) -> Result<Vec<Reclaimable>, EngineError> { self.inner.due(after, now, limit) }
+    fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> { self.inner.set_stamp(stamp, meta) }
+    fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError> { self.inner.get(key, projection, now, tier) }
+    fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError> { self.inner.prefetch(batch, tier) }
+    fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, EngineError> { self.inner.get_many(keys, now) }
+    fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier) -> Result<Held<Page>, EngineError> { self.inner.read_range(scan, now, tier) }
+    fn position(&self) -> Position { self.inner.position() }
+    fn meta(&self, key: &str) -> Result<Option<Bytes>, EngineError> { self.inner.meta(key) }
+    fn flush(&self) -> Result<(), EngineError> { self.inner.flush() }
+    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> { self.inner.checkpoint(dir) }
+    fn replace(&self, dir: &Path) -> Result<(), EngineError> { self.inner.replace(dir) }
+    fn stats(&self) -> EngineStats { self.inner.stats() }
+}

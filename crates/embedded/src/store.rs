@@ -1,0 +1,137 @@
+//! `Embedded`: a Store over an Engine, on one node: `reads.rs` and `writer.rs`. It knows no concrete engine.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use kvstore_storage::{Capabilities, Checkpoint, Clock, Held, NO_CHANGES, Status, Store, StoreError};
+use kvstore_types::{
+    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Revision, WriteBatch,
+};
+use tokio::time::timeout;
+
+use crate::{
+    clock_discipline::Counted,
+    engine::Engine,
+    limits::CLOSE_MS_MAX,
+    reads::Reads,
+    write_state::{WriteState, write_state},
+    writer::Writer,
+};
+
+/// A store that owns its data.
+pub(crate) struct Embedded<E: Engine> {
+    engine: Arc<E>,
+    reads: Reads<E>,
+    writer: Writer<E>,
+}
+
+impl<E: Engine> Embedded<E> {
+    /// Starts the committer and, if `reclaim_every` is set, the expiry sweeper that deletes expired entries.
+    pub(crate) fn start(engine: E, clock: Arc<dyn Clock>, reclaim_every: Option<Duration>) -> std::io::Result<Arc<Self>> {
+        let engine = Arc::new(engine);
+        let writer = Writer::start(&engine, clock, Counted::Nothing, reclaim_every)?;
+        Ok(Arc::new(Self { reads: Reads::start(Arc::clone(&engine))?, engine, writer }))
+    }
+}
+
+#[async_trait]
+impl<E: Engine> Store for Embedded<E> {
+    async fn read(&self, key: &Key, projection: Projection, _: Consistency) -> Result<Option<Entry>, StoreError> {
+        self.reads.read(key, projection, self.writer.time.now()).await
+    }
+
+    async fn read_many(&self, keys: &[Key], _: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+        self.reads.read_many(keys, self.writer.time.now()).await
+    }
+
+    async fn read_range(&self, scan: &RangeQuery, _: Consistency) -> Result<Held<Page>, StoreError> {
+        self.reads.read_range(scan, self.writer.time.now()).await
+    }
+
+    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+        self.writer.write(batch, &self.reads).await
+    }
+
+    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
+        self.reads.checkpoint().await
+    }
+
+    async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        self.writer.restore(batch).await
+    }
+
+    fn changes_end(&self) -> Result<FeedCursor, StoreError> {
+        self.engine.change_feed().map(|changes| changes.end()).ok_or(NO_CHANGES)
+    }
+
+    async fn read_changes(&self, query: FeedQuery, wait: Duration) -> Result<Held<FeedPage>, StoreError> {
+        self.reads.changes(query, wait).await
+    }
+
+    fn applied_revision(&self) -> Revision {
+        self.engine.position().revision
+    }
+
+    fn identity(&self) -> Option<String> {
+        self.engine.identity()
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { store_wide_order: true, common_snapshot: true }
+    }
+
+    fn status(&self) -> Status {
+        let WriteState { state, problem } = write_state(&*self.engine, &self.writer.committer);
+        let disk = self.engine.disk();
+        Status {
+            backend: self.engine.name(),
+            state,
+            problem,
+            applied: self.applied_revision(),
+            disk_free_bytes: disk.map(|disk| disk.free_bytes),
+            disk_used_bytes: disk.map(|disk| disk.used_bytes),
+            cache: None,
+            cluster: None,
+        }
+    }
+
+    async fn probe(&self) -> Result<Duration, StoreError> {
+        if let Some(reason) = self.writer.committer.failure() {
+            return Err(StoreError::Unavailable(reason));
+        }
+        self.reads.probe().await
+    }
+
+    async fn shutdown(&self) -> Result<(), StoreError> {
+        self.engine.stop_waiting();
+        self.writer.stop().await?;
+        if let Some(changes) = self.engine.change_feed() {
+            changes.close();
+        }
+        let engine = Arc::clone(&self.engine);
+        let flush = tokio::task::spawn_blocking(move || engine.flush());
+        match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
+            Ok(Ok(flushed)) => flushed.map_err(|error| StoreError::Unavailable(error.to_string())),
+            Ok(Err(panicked)) => Err(StoreError::Unavailable(panicked.to_string())),
+            Err(_) => Err(StoreError::Unavailable("the last flush does not end".into())),
+        }
+    }
+
+    async fn failed(&self) -> String {
+        self.writer.committer.failed().await
+    }
+
+    fn can_be_reopened(&self) -> bool {
+        self.engine.is_stuck()
+    }
+}
+
+impl<E: Engine> Drop for Embedded<E> {
+    fn drop(&mut self) {
+        self.engine.stop_waiting();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,114 @@
+//! `StoreTime`: the clock that expiry follows on one node. It stands while a commit group is under way, and goes back only where the clock
+//! discipline finds that it was wrong.
+//!
+//! A group is evaluated at the time at which it begins, and is seen once it is on disk. If time went on for readers meanwhile, one of them
+//! could be told that an entry has expired, and see it renewed by that group afterwards. As time stands, what a reader finds expired is
+//! expired for every write whose outcome is open.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicI64, Ordering},
+};
+
+use kvstore_storage::{Clock, EngineError};
+use kvstore_types::Timestamp;
+
+use crate::{
+    clock_discipline::{ClockDiscipline, Counted, SAVED, Saved},
+    engine::{Engine, WriteAvailability},
+};
+
+/// Store time on one node.
+pub(crate) struct StoreTime {
+    clock: Arc<dyn Clock>,
+    /// The greatest time seen, in microseconds, times two; odd while it stands. One word, so that no reader can take a later time than
+    /// the group that is just beginning.
+    seen: AtomicI64,
+}
+
+const STANDS: i64 = 1;
+
+const fn packed(time: Timestamp) -> i64 {
+    time.as_micros().saturating_mul(2) & !STANDS
+}
+
+const fn unpacked(seen: i64) -> Timestamp {
+    Timestamp::from_micros(seen >> 1)
+}
+
+impl StoreTime {
+    /// Begins where the last write and the clock say.
+    ///
+    /// # Errors
+    /// What is known of the clock can't be read, or written.
+    pub(crate) fn start<E: Engine>(engine: &E, clock: Arc<dyn Clock>, counted: Counted) -> Result<(Self, ClockDiscipline), EngineError> {
+        let last = engine.position();
+        let saved = engine.meta(SAVED)?.map(|bytes| Saved::decode(&bytes)).transpose()?.unwrap_or_default();
+        let (discipline, begins) = ClockDiscipline::start(Arc::clone(&clock), last, saved, counted);
+        let stamp = last.stamp.min(begins);
+        if discipline.saved() != saved && engine.room() != WriteAvailability::Damaged {
+            match engine.set_stamp(stamp, &[(SAVED, &discipline.saved().encode())]) {
+                // It is found out anew by the next start.
+                Err(EngineError::NoSpace(reason)) => tracing::warn!(reason, "what is known of the system clock can't be kept"),
+                kept => kept?,
+            }
+        }
+        Ok((Self::new(clock, stamp), discipline))
+    }
+
+    /// Goes on from the last stamp that was given.
+    pub(crate) fn new(clock: Arc<dyn Clock>, last: Timestamp) -> Self {
+        Self { clock, seen: AtomicI64::new(packed(last.next())) }
+    }
+
+    /// Goes back to the right time, in turn with the groups.
+    pub(crate) fn turn_back(&self, to: Timestamp) {
+        // The clock first: whoever sees the time that was set must not take a later one from it.
+        self.clock.correct(to.as_micros().saturating_sub(self.clock.now().as_micros()));
+        self.seen.store(packed(to), Ordering::Release);
+    }
+
+    /// The time for a read.
+    pub(crate) fn now(&self) -> Timestamp {
+        loop {
+            let seen = self.seen.load(Ordering::Acquire);
+            if seen & STANDS != 0 {
+                return unpacked(seen);
+            }
+            // Read again at each attempt: time may have been turned back in between.
+            let now = packed(self.clock.now());
+            if seen >= now {
+                return unpacked(seen);
+            }
+            if self.seen.compare_exchange_weak(seen, now, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
+                return unpacked(now);
+            }
+        }
+    }
+
+    /// The time at which a group is evaluated. It stands until [`Self::end_group`]. One thread writes, so groups do not overlap.
+    pub(crate) fn begin_group(&self) -> Timestamp {
+        self.now();
+        unpacked(self.seen.fetch_or(STANDS, Ordering::AcqRel))
+    }
+
+    /// Lets time go on, now that the group can be seen. `last` is the last stamp that was given.
+    pub(crate) fn end_group(&self, last: Timestamp) {
+        // A condition that failed after the last change was decided at the next stamp, which nobody has.
+        let reached = packed(last.next()).max(self.seen.load(Ordering::Relaxed) & !STANDS);
+        self.seen.store(reached, Ordering::Release);
+    }
+
+    /// What the clock says, whatever stamps were given.
+    pub(crate) fn clock(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    /// Takes note of a stamp that was given outside of a group: stamps run ahead of a clock that stands, and reads must not fall behind writes.
+    pub(crate) fn reached(&self, stamp: Timestamp) {
+        self.seen.fetch_max(packed(stamp), Ordering::AcqRel);
+    }
+}
+
+#[cfg(test)]
+mod tests;

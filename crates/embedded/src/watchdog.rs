@@ -1,0 +1,90 @@
+//! A watchdog for stalled writes. It logs when the store begins to refuse writes and when it takes them again.
+//!
+//! Errors are not enough to go by: a disk that stands still gives none, and an engine's call that waits for it does not return. So
+//! the watchdog has a thread of its own, and asks nothing that could wait for a write.
+
+use std::{
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use kvstore_storage::StoreState;
+use parking_lot::Mutex;
+
+use crate::{
+    commit::{committer::Committer, progress::Stalls},
+    engine::Engine,
+    write_state::{WriteState, write_state},
+};
+
+const EVERY: Duration = Duration::from_secs(1);
+/// Looks after which a store that takes writes again is believed to: free space goes up and down around its floor while tables are
+/// merged, and the log would fill with it.
+const GOOD_LOOKS: u32 = 10;
+
+/// Logs what changes for writers.
+struct Report {
+    told: StoreState,
+    good_looks: u32,
+}
+
+impl Report {
+    fn look(&mut self, WriteState { state, problem }: WriteState) {
+        self.good_looks = if state == StoreState::Ready { self.good_looks + 1 } else { 0 };
+        match problem {
+            Some(problem) if state != self.told => {
+                tracing::error!(state = state.as_str(), problem, "the store refuses writes");
+                self.told = state;
+            }
+            None if self.told != StoreState::Ready && self.good_looks == GOOD_LOOKS => {
+                tracing::info!("the store takes writes again");
+                self.told = StoreState::Ready;
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The handle that ends the thread.
+pub(crate) struct Watchdog {
+    stopped: Arc<AtomicBool>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Watchdog {
+    pub(crate) fn start<E: Engine>(engine: &Arc<E>, committer: &Arc<Committer>) -> std::io::Result<Self> {
+        let (engine, committer) = (Arc::downgrade(engine), Arc::downgrade(committer));
+        let stopped = Arc::new(AtomicBool::new(false));
+        let is_stopped = Arc::clone(&stopped);
+        let watch = move || {
+            let (mut stalls, mut report) = (Stalls::default(), Report { told: StoreState::Ready, good_looks: 0 });
+            while !is_stopped.load(Ordering::Acquire) && look(&engine, &committer, &mut stalls, &mut report) {
+                std::thread::park_timeout(EVERY);
+            }
+        };
+        let thread = std::thread::Builder::new().name("watchdog".into()).spawn(watch)?;
+        Ok(Self { stopped, thread: Mutex::new(Some(thread)) })
+    }
+
+    /// Ends the thread and waits for it: it may hold the engine for a moment, and with it the data directory.
+    pub(crate) fn stop(&self) {
+        self.stopped.store(true, Ordering::Release);
+        let Some(thread) = self.thread.lock().take() else { return };
+        thread.thread().unpark();
+        if thread.join().is_err() {
+            tracing::error!("the watchdog panicked");
+        }
+    }
+}
+
+/// `false` once the store is gone.
+fn look<E: Engine>(engine: &Weak<E>, committer: &Weak<Committer>, stalls: &mut Stalls, report: &mut Report) -> bool {
+    let (Some(engine), Some(committer)) = (engine.upgrade(), committer.upgrade()) else { return false };
+    stalls.look(committer.progress());
+    report.look(write_state(&*engine, &committer));
+    true
+}

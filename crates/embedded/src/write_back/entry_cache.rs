@@ -1,0 +1,266 @@
+//! The entry cache, which takes writes first (write-back). It is exact: a hit is never older than what any reader was told before.
+//!
+//! A write that is durable is put in here, and into the engine later, with many others. Until then its entries are pinned: none of them
+//! makes room for another. What one record of the log changed is seen all at once, when the write ends.
+//! A write counts as a use: it takes the place of what is there, so that keys which are written once do not drive out those that are
+//! written all the time.
+//!
+//! Keys are spread over stripes. A fill takes a ticket, then looks here again, and reads the engine after that; it is refused if a key of
+//! the stripe was written since. So nothing that was read before a write can take its place. (The tickets are ours rather than the cache
+//! library's placeholders, so that exactness does not rest on that library's internals, and loom can run the very code.) After the lease
+//! tokens of "Scaling Memcache at Facebook" (NSDI 2013).
+
+use std::{
+    hash::BuildHasher,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use foldhash::fast::RandomState;
+use kvstore_storage::EngineError;
+use kvstore_types::{Header, Key, Value};
+use parking_lot::{Mutex, MutexGuard};
+use quick_cache::{Lifecycle, Weighter, sync::Cache};
+
+use crate::engine::ReadTier;
+
+/// Larger values are not worth their room.
+const VALUE_BYTES_MAX: usize = 64 << 10;
+/// What an entry takes beside its key and value, about.
+const ENTRY_OVERHEAD_BYTES: u64 = 200;
+const STRIPES: usize = 1_024;
+
+/// An entry without its key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Cached {
+    pub(crate) header: Header,
+    pub(crate) value: Value,
+}
+
+/// What is known of a key.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Known {
+    /// The record of the log that changed it; 0 for what was read from the engine.
+    record: u64,
+    /// `None`: there is no entry.
+    pub(crate) entry: Option<Cached>,
+}
+
+impl Known {
+    /// Whether it is to leave the cache once the engine has it.
+    pub(crate) fn is_passing(&self) -> bool {
+        self.entry.as_ref().is_none_or(|cached| cached.value.len() > VALUE_BYTES_MAX)
+    }
+}
+
+/// What the cache says of a key.
+pub(crate) enum Found {
+    Known(Arc<Known>),
+    /// It does not know the key. The right to fill it with what the engine has.
+    Unknown(Ticket),
+}
+
+#[derive(Debug, Clone)]
+struct ByBytes;
+
+impl Weighter<Key, Arc<Known>> for ByBytes {
+    fn weight(&self, key: &Key, known: &Arc<Known>) -> u64 {
+        // Large values leave again at once. They must not drive out all others before.
+        let value = known.entry.as_ref().map_or(0, |cached| cached.value.len().min(VALUE_BYTES_MAX));
+        (key.as_bytes().len() + value) as u64 + ENTRY_OVERHEAD_BYTES
+    }
+}
+
+/// Pins what the engine does not have yet.
+#[derive(Debug, Clone)]
+struct Pinned(Arc<AtomicU64>);
+
+impl Lifecycle<Key, Arc<Known>> for Pinned {
+    type RequestState = ();
+
+    fn is_pinned(&self, _: &Key, known: &Arc<Known>) -> bool {
+        known.record > self.0.load(Ordering::Acquire)
+    }
+}
+
+/// The cache of one generation.
+pub(crate) struct EntryCache {
+    entries: Cache<Key, Arc<Known>, ByBytes, RandomState, Pinned>,
+    gate: Gate<Mutex<u64>>,
+    hasher: RandomState,
+    /// Held by a write until all that it changed can be seen.
+    writing: Mutex<()>,
+    /// The last record whose changes can be seen.
+    shown: AtomicU64,
+    hits: metrics::Counter,
+    misses: metrics::Counter,
+}
+
+impl EntryCache {
+    /// `written` is the last record that the engine has, and goes on with it.
+    pub(crate) fn new(capacity_bytes: u64, written: Arc<AtomicU64>) -> Self {
+        // An entry of a hundred bytes is what the estimate is for; it only sizes the first tables.
+        let items = usize::try_from(capacity_bytes / 1_024).unwrap_or(1);
+        Self {
+            shown: AtomicU64::new(written.load(Ordering::Acquire)),
+            entries: Cache::with(items, capacity_bytes, ByBytes, RandomState::default(), Pinned(written)),
+            gate: Gate::new(STRIPES),
+            hasher: RandomState::default(),
+            writing: Mutex::new(()),
+            hits: metrics::counter!("kvstore_entry_cache_hits_total"),
+            misses: metrics::counter!("kvstore_entry_cache_misses_total"),
+        }
+    }
+
+    /// Looks a key up.
+    ///
+    /// # Errors
+    /// [`EngineError::WouldBlock`]: this tier does not tell.
+    pub(crate) fn find(&self, key: &Key, tier: ReadTier) -> Result<Found, EngineError> {
+        let mut ticket = None;
+        loop {
+            match self.entries.get(key) {
+                Some(known) if known.record <= self.shown.load(Ordering::Acquire) => {
+                    self.hits.increment(1);
+                    return Ok(Found::Known(known));
+                }
+                // Others that were changed with it may not be here yet.
+                Some(_) if tier == ReadTier::Disk => drop(self.writing.lock()),
+                Some(_) => return Err(EngineError::WouldBlock),
+                None if tier == ReadTier::Cache => {
+                    // Not counted elsewhere, since one read may ask at several tiers.
+                    self.misses.increment(1);
+                    return Err(EngineError::WouldBlock);
+                }
+                // The ticket comes before the look after which the engine is read: a write in between is found here, or refuses the fill.
+                None => match ticket.take() {
+                    Some(ticket) => return Ok(Found::Unknown(ticket)),
+                    None => ticket = Some(self.gate.ticket(self.stripe(key))),
+                },
+            }
+        }
+    }
+
+    /// The header alone, without counting as a use. It may be of a write that is under way.
+    pub(crate) fn peek_header(&self, key: &Key) -> Option<Option<Header>> {
+        self.entries.peek(key).map(|known| known.entry.as_ref().map(|cached| cached.header))
+    }
+
+    /// Puts in what was read, unless the key may have been written since the ticket.
+    pub(crate) fn fill(&self, ticket: &Ticket, key: &Key, header: Header, value: &Value) {
+        if value.len() <= VALUE_BYTES_MAX {
+            let known = Known { record: 0, entry: Some(Cached { header, value: value.clone() }) };
+            self.gate.fill(ticket, || self.entries.insert(key.clone(), Arc::new(known)));
+        }
+    }
+
+    /// Begins to put in what a record changed. All of it can be seen once the write is dropped.
+    pub(crate) fn begin_write(&self, record: u64) -> Write<'_> {
+        Write { cache: self, record, _turn: self.writing.lock() }
+    }
+
+    /// Lets go of what the engine has now and is not worth its room.
+    pub(crate) fn release(&self, key: &Key, passing: &Arc<Known>) {
+        drop(self.entries.remove_if(key, |known| Arc::ptr_eq(known, passing)));
+    }
+
+    /// Bytes that the entries take, about.
+    pub(crate) fn weight(&self) -> u64 {
+        self.entries.weight()
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "the low bits are what a stripe is chosen by")]
+    fn stripe(&self, key: &Key) -> usize {
+        self.hasher.hash_one(key) as usize % STRIPES
+    }
+}
+
+/// A write that is under way.
+pub(crate) struct Write<'a> {
+    cache: &'a EntryCache,
+    record: u64,
+    _turn: MutexGuard<'a, ()>,
+}
+
+impl Write<'_> {
+    /// Puts in what a key has now.
+    pub(crate) fn put(&self, key: &Key, entry: Option<(Header, &Value)>) -> Arc<Known> {
+        let entry = entry.map(|(header, value)| {
+            // Copied: a short value may be a slice of a large request body, which it would keep alive.
+            let bytes = if value.len() <= VALUE_BYTES_MAX { Bytes::copy_from_slice(&value.bytes) } else { value.bytes.clone() };
+            Cached { header, value: Value { bytes, media_type: value.media_type.clone() } }
+        });
+        let known = Arc::new(Known { record: self.record, entry });
+        self.cache.gate.write(self.cache.stripe(key), || self.cache.entries.insert(key.clone(), Arc::clone(&known)));
+        known
+    }
+}
+
+impl Drop for Write<'_> {
+    fn drop(&mut self) {
+        self.cache.shown.store(self.record, Ordering::Release);
+    }
+}
+
+/// A mutual exclusion over a stripe's count of writes, so that a model checker's can stand in for the real one.
+trait Lock {
+    fn new() -> Self;
+    fn with<R>(&self, act: impl FnOnce(&mut u64) -> R) -> R;
+}
+
+impl Lock for Mutex<u64> {
+    fn new() -> Self {
+        Self::new(0)
+    }
+
+    fn with<R>(&self, act: impl FnOnce(&mut u64) -> R) -> R {
+        act(&mut self.lock())
+    }
+}
+
+/// The right to fill, as of a moment.
+#[derive(Debug)]
+pub(crate) struct Ticket {
+    stripe: usize,
+    writes: u64,
+}
+
+/// Decides which fills may go in. The cache's own changes run inside its locks.
+struct Gate<L> {
+    stripes: Box<[L]>,
+}
+
+impl<L: Lock> Gate<L> {
+    fn new(stripes: usize) -> Self {
+        Self { stripes: (0..stripes).map(|_| L::new()).collect() }
+    }
+
+    fn with<R: Default>(&self, stripe: usize, act: impl FnOnce(&mut u64) -> R) -> R {
+        self.stripes.get(stripe).map(|lock| lock.with(act)).unwrap_or_default()
+    }
+
+    fn ticket(&self, stripe: usize) -> Ticket {
+        Ticket { stripe, writes: self.with(stripe, |writes| *writes) }
+    }
+
+    fn fill(&self, ticket: &Ticket, insert: impl FnOnce()) {
+        self.with(ticket.stripe, |writes| {
+            if *writes == ticket.writes {
+                insert();
+            }
+        });
+    }
+
+    fn write(&self, stripe: usize, insert: impl FnOnce()) {
+        self.with(stripe, |writes| {
+            *writes += 1;
+            insert();
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,38 @@
+//! Reading where RocksDB takes no writes: a page that it gave, and what waits to be written to it.
+
+use kvstore_types::{Entry, Key, Page, Projection, RangeQuery, Timestamp, limits::PAGE_ENTRIES_MAX};
+
+use super::{dirty::Latest, entry_cache::Known};
+
+/// The entry of a key that was changed, unless it is absent or has expired.
+pub(crate) fn live(key: &Key, known: &Known, projection: Projection, now: Timestamp) -> Option<Entry> {
+    let cached = known.entry.as_ref().filter(|cached| cached.header.is_live(now))?;
+    let value = (projection == Projection::Full).then(|| cached.value.bytes.clone());
+    Some(Entry { key: key.clone(), header: cached.header, media_type: cached.value.media_type.clone(), value })
+}
+
+/// Puts into a page what its keys have now.
+pub(crate) fn complete(page: &mut Page, latest: &Latest, scan: &RangeQuery, now: Timestamp) {
+    let is_before = |one: &Key, other: &Key| if scan.reverse { one > other } else { one < other };
+    let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
+    // In the order of the scan, so that it ends where the page does.
+    let changes: Box<dyn Iterator<Item = _>> = if scan.reverse { Box::new(latest.iter().rev()) } else { Box::new(latest.iter()) };
+    for (key, known) in changes {
+        let is_examined = scan.range.contains(key)
+            && scan.after.as_ref().is_none_or(|after| is_before(after, key))
+            && page.next.as_ref().is_none_or(|next| !is_before(next, key));
+        if !is_examined || !scan.selects(key.as_str()) {
+            continue;
+        }
+        let place = page.entries.partition_point(|entry| is_before(&entry.key, key));
+        let is_there = page.entries.get(place).is_some_and(|entry| entry.key == *key);
+        page.entries.splice(place..place + usize::from(is_there), live(key, known, scan.projection, now));
+        if place >= limit && page.entries.len() > limit {
+            break;
+        }
+    }
+    if page.entries.len() > limit {
+        page.entries.truncate(limit);
+        page.next = page.entries.last().map(|entry| entry.key.clone());
+    }
+}

@@ -1,0 +1,45 @@
+//! `WriteState`: whether a store takes writes, and if not, why and what to do.
+
+use kvstore_storage::StoreState;
+
+use crate::{
+    commit::committer::Committer,
+    engine::{Engine, WriteAvailability},
+    limits::WRITE_STALL_SECONDS,
+};
+
+/// Whether a store takes writes.
+pub(crate) struct WriteState {
+    pub(crate) state: StoreState,
+    /// Why it refuses writes though it reads, and what to do.
+    pub(crate) problem: Option<String>,
+}
+
+/// Whether a committer over an engine takes writes. Never waits for one.
+pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> WriteState {
+    let refuses = |state, problem| WriteState { state, problem: Some(problem) };
+    if committer.failure().is_some() {
+        return WriteState { state: StoreState::Failed, problem: None };
+    }
+    if committer.is_stopping() {
+        return WriteState { state: StoreState::Stopping, problem: None };
+    }
+    if committer.progress().is_stalled() {
+        let problem = format!("a write has been under way for more than {WRITE_STALL_SECONDS} seconds; look at the disk");
+        return refuses(StoreState::Stalled, problem);
+    }
+    match engine.room() {
+        WriteAvailability::Enough => match engine.refusal() {
+            None => WriteState { state: StoreState::Ready, problem: None },
+            Some(shortage) => refuses(StoreState::DiskFull, shortage.to_string()),
+        },
+        WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => refuses(StoreState::DiskFull, shortage.to_string()),
+        WriteAvailability::Damaged => refuses(
+            StoreState::Damaged,
+            format!(
+                "{} is damaged or can't be read, so nothing is written any more; what is sound is read. Look at the disk, and restore a backup",
+                engine.damage().unwrap_or_default()
+            ),
+        ),
+    }
+}

@@ -1,0 +1,86 @@
+//! `Writer`: the committer with its store time, the expiry sweeper and the watchdog. They begin and end together: with the store on a single
+//! node, with a leadership in a cluster.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_storage::{Clock, StoreError};
+use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
+
+use crate::{
+    clock_discipline::Counted,
+    commit::committer::Committer,
+    engine::{Engine, Proposal, WriteAvailability},
+    expiry_sweeper::ExpirySweeper,
+    reads::Reads,
+    store_time::StoreTime,
+    watchdog::Watchdog,
+};
+
+/// The writing side of a store.
+pub(crate) struct Writer<E: Engine> {
+    engine: Arc<E>,
+    pub(crate) committer: Arc<Committer>,
+    pub(crate) time: Arc<StoreTime>,
+    expiry_sweeper: ExpirySweeper,
+    watchdog: Watchdog,
+}
+
+impl<E: Engine> Writer<E> {
+    /// Starts the committer and, if `reclaim_every` is set, the expiry sweeper that deletes expired entries.
+    pub(crate) fn start(
+        engine: &Arc<E>,
+        clock: Arc<dyn Clock>,
+        counted: Counted,
+        reclaim_every: Option<Duration>,
+    ) -> std::io::Result<Self> {
+        let (time, discipline) = StoreTime::start(&**engine, clock, counted).map_err(std::io::Error::other)?;
+        let time = Arc::new(time);
+        let committer = Arc::new(Committer::start(Arc::clone(engine), Arc::clone(&time))?);
+        let expiry_sweeper = ExpirySweeper::start(engine, &committer, &time, discipline, reclaim_every)?;
+        let watchdog = Watchdog::start(engine, &committer)?;
+        Ok(Self { engine: Arc::clone(engine), committer, time, expiry_sweeper, watchdog })
+    }
+
+    pub(crate) async fn write(&self, batch: Arc<WriteBatch>, reads: &Reads<E>) -> Result<Outcome, StoreError> {
+        self.check_room(batch.only_deletes())?;
+        let headers = Some(reads.headers(&batch).await?);
+        self.committer.submit(Proposal { batch, headers }).await
+    }
+
+    pub(crate) async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        self.check_room(false)?;
+        self.committer.submit_restore(batch).await
+    }
+
+    fn check_room(&self, only_deletes: bool) -> Result<(), StoreError> {
+        if self.committer.progress().is_stalled() {
+            return Err(StoreError::Overloaded("an earlier write has stalled"));
+        }
+        match self.engine.room() {
+            WriteAvailability::Enough => Ok(()),
+            WriteAvailability::Low(_) if only_deletes => Ok(()),
+            WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => Err(StoreError::NoSpace(shortage)),
+            WriteAvailability::Damaged => Err(StoreError::DamageFound),
+        }
+    }
+
+    /// Finishes what was taken, and refuses the rest.
+    ///
+    /// # Errors
+    /// A write does not end.
+    pub(crate) async fn stop(&self) -> Result<(), StoreError> {
+        // First: the expiry sweeper may wait for a write that does not end.
+        self.committer.stop().await?;
+        self.expiry_sweeper.stop();
+        Ok(())
+    }
+}
+
+impl<E: Engine> Drop for Writer<E> {
+    fn drop(&mut self) {
+        if self.committer.join() {
+            self.expiry_sweeper.stop();
+            self.watchdog.stop();
+        }
+    }
+}

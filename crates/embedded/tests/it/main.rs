@@ -1,0 +1,14 @@
+//! The tests of the embedded store and the cluster, in one binary: the conformance suite, damage, and random histories beside the specification.
+
+mod backends;
+mod change_feed;
+mod check;
+mod cluster;
+mod cluster_members;
+mod cold_reads;
+mod damage;
+mod fixtures;
+mod linked_rocksdb;
+mod log_files;
+mod property;
+mod write_buffers;

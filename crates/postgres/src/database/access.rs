@@ -1,0 +1,59 @@
+//! `Access`: whether the database can be reached, and whether it takes writes, as its last answers showed. It is for health and the log: no
+//! request asks it.
+
+use std::{
+    fmt::Display,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use kvstore_storage::StoreState;
+
+/// How the database was found last.
+#[derive(Debug, Default)]
+pub(super) struct Access {
+    is_unreachable: AtomicBool,
+    is_read_only: AtomicBool,
+}
+
+impl Access {
+    /// It answered, be it with an error.
+    pub(super) fn answered(&self) {
+        // Mostly it is known: a store for each answer would cost more than a look.
+        if self.is_unreachable.load(Ordering::Acquire) && self.is_unreachable.swap(false, Ordering::AcqRel) {
+            tracing::info!("the database can be reached");
+        }
+    }
+
+    /// No connection could be made.
+    pub(super) fn failed(&self, reason: &dyn Display) {
+        if !self.is_unreachable.swap(true, Ordering::AcqRel) {
+            tracing::warn!(%reason, "the database can't be reached; requests get 503 until it can");
+        }
+    }
+
+    /// Whether it takes writes.
+    pub(super) fn takes_writes(&self, takes_writes: bool) {
+        if self.is_read_only.swap(!takes_writes, Ordering::AcqRel) != takes_writes {
+            return;
+        }
+        if takes_writes {
+            tracing::info!("the database takes writes again");
+        } else {
+            tracing::warn!("the database is read-only: reads are served, and writes get 503 until it takes them");
+        }
+    }
+
+    pub(super) fn is_read_only(&self) -> bool {
+        self.is_read_only.load(Ordering::Acquire)
+    }
+
+    pub(super) fn state(&self) -> StoreState {
+        if self.is_unreachable.load(Ordering::Acquire) {
+            StoreState::Unreachable
+        } else if self.is_read_only() {
+            StoreState::ReadOnly
+        } else {
+            StoreState::Ready
+        }
+    }
+}

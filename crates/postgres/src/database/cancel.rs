@@ -1,0 +1,116 @@
+//! Cancelling what a connection works on. As libpq does, it waits until the other side has closed: a PgBouncer can end itself where
+//! whoever cancels is gone first (pgbouncer/pgbouncer#801).
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::{Duration, Instant},
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::{TcpStream, UnixStream},
+    task::AbortHandle,
+    time::timeout,
+};
+use tokio_postgres::{CancelToken, config::Host, tls::MakeTlsConnect};
+
+use super::{
+    limits::{DATABASE_CONNECT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_MIGRATION_LOOK_MS},
+    target::Target,
+    tls::Tls,
+};
+
+/// Ends a session that is given up while it is prepared. The server does not notice that by itself while it waits for a lock, and sessions
+/// would pile up.
+pub(super) struct GiveUp<'a> {
+    pub(super) session: Option<(CancelToken, AbortHandle)>,
+    pub(super) target: &'a Target,
+}
+
+impl Drop for GiveUp<'_> {
+    fn drop(&mut self) {
+        let (Some((token, task)), Ok(runtime)) = (self.session.take(), tokio::runtime::Handle::try_current()) else { return };
+        let target = self.target.clone();
+        runtime.spawn(async move {
+            // It ends by itself with the next answer, unless the server waits for a lock.
+            let deadline = Instant::now() + Duration::from_millis(DATABASE_LOCK_MS_MAX);
+            while !task.is_finished() && Instant::now() < deadline {
+                tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_LOOK_MS)).await;
+            }
+            if !task.is_finished() {
+                end_now(token, task, target);
+            }
+        });
+    }
+}
+
+/// Cancels what the server does for a connection, and closes it.
+pub(super) fn end_now(token: CancelToken, task: AbortHandle, target: Target) {
+    let Ok(runtime) = tokio::runtime::Handle::try_current() else { return task.abort() };
+    runtime.spawn(async move {
+        let limit = Duration::from_millis(DATABASE_CONNECT_MS_MAX);
+        // Where it does not reach the server, the statement's own time limit ends it. The connection must still be there: a pooler
+        // forgets whom to cancel with it.
+        let _ = timeout(limit, cancel(&token, target)).await;
+        task.abort();
+    });
+}
+
+/// Asks for the end of a connection's statement. Where that fails, the statement's own time limit ends it.
+async fn cancel(token: &CancelToken, target: Target) {
+    let (port, tls) = (target.port(0), target.tls);
+    match (target.config.get_hosts(), target.config.get_hostaddrs()) {
+        ([Host::Tcp(name)], []) => {
+            if let Ok(stream) = TcpStream::connect((name.as_str(), port)).await {
+                send(token, stream, tls, name).await;
+            }
+        }
+        ([Host::Unix(folder)], []) => {
+            if let Ok(stream) = UnixStream::connect(folder.join(format!(".s.PGSQL.{port}"))).await {
+                send(token, stream, tls, "").await;
+            }
+        }
+        // Only the library knows which of several hosts the connection leads to.
+        _ => drop(token.cancel_query(tls).await),
+    }
+}
+
+async fn send<S>(token: &CancelToken, stream: S, mut tls: Tls, host: &str)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let Ok(tls) = MakeTlsConnect::<UntilClosed<S>>::make_tls_connect(&mut tls, host);
+    drop(token.cancel_query_raw(UntilClosed(stream), tls).await);
+}
+
+/// A stream whose shutdown waits until the other side has closed it.
+struct UntilClosed<S>(S);
+
+impl<S: AsyncRead + Unpin> AsyncRead for UntilClosed<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for UntilClosed<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        loop {
+            let mut scratch = [0; 64];
+            let mut answer = ReadBuf::new(&mut scratch);
+            ready!(Pin::new(&mut self.0).poll_read(cx, &mut answer))?;
+            if answer.filled().is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+        }
+    }
+}

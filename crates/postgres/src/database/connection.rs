@@ -1,0 +1,106 @@
+//! `Connection`: a connection to the database with its statements.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use tokio::{
+    task::AbortHandle,
+    time::{error::Elapsed, timeout},
+};
+use tokio_postgres::{
+    Client, Error, Row,
+    types::{ToSql, Type},
+};
+
+use super::{
+    limits::DATABASE_ANSWER_MS_MAX,
+    pooling::{Pooling, Purpose},
+    statements::{Query, Statements},
+};
+
+/// A connection to the database.
+pub(super) struct Connection {
+    pub(super) client: Client,
+    pub(super) statements: Arc<Statements>,
+    pub(super) pooling: Pooling,
+    /// Whether the table is sharded: reads of several keys see no common snapshot.
+    pub(super) is_distributed: bool,
+    /// Whether the server was a primary that takes no writes.
+    pub(super) is_read_only: bool,
+    pub(super) warnings: Arc<AtomicUsize>,
+    pub(super) task: AbortHandle,
+    pub(super) made: Instant,
+    pub(super) generation: u64,
+}
+
+impl Connection {
+    /// Begins a transaction.
+    pub(super) async fn start(&self, purpose: Purpose) -> Result<(), Error> {
+        self.client.batch_execute(self.pooling.begin(purpose)).await
+    }
+
+    /// Runs a statement that may wait for rows, under the limits of a transaction where the session can't hold them. For what may be
+    /// done twice.
+    pub(super) async fn limited<T>(&self, statement: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        if self.pooling == Pooling::Session {
+            return statement.await;
+        }
+        let (begun, answer, ended) = tokio::join!(biased; self.start(Purpose::Write), statement, self.client.batch_execute("COMMIT"));
+        begun?;
+        let answer = answer?;
+        ended?;
+        Ok(answer)
+    }
+
+    /// How many warnings the server has sent.
+    pub(super) fn warnings(&self) -> usize {
+        self.warnings.load(Ordering::Acquire)
+    }
+}
+
+/// Waits for an answer for a bounded time.
+pub(super) async fn within<T>(query: impl Future<Output = Result<T, Error>>) -> Result<Result<T, Error>, Elapsed> {
+    timeout(Duration::from_millis(DATABASE_ANSWER_MS_MAX), query).await
+}
+
+type Parameters<'a> = [&'a (dyn ToSql + Sync)];
+
+fn typed<'a>(parameters: &Parameters<'a>, types: &[Type]) -> Vec<(&'a (dyn ToSql + Sync), Type)> {
+    parameters.iter().copied().zip(types.iter().cloned()).collect()
+}
+
+/// Statements, on this connection. As with the client's own methods, a statement goes out when its future is first polled.
+impl Connection {
+    pub(super) async fn query(&self, query: &Query, parameters: &Parameters<'_>) -> Result<Vec<Row>, Error> {
+        match query {
+            Query::Prepared(statement) => self.client.query(statement, parameters).await,
+            Query::Whole(sql, types) => self.client.query_typed(sql, &typed(parameters, types)).await,
+        }
+    }
+
+    pub(super) async fn query_one(&self, query: &Query, parameters: &Parameters<'_>) -> Result<Row, Error> {
+        match query {
+            Query::Prepared(statement) => self.client.query_one(statement, parameters).await,
+            Query::Whole(sql, types) => self.client.query_typed_one(sql, &typed(parameters, types)).await,
+        }
+    }
+
+    pub(super) async fn query_opt(&self, query: &Query, parameters: &Parameters<'_>) -> Result<Option<Row>, Error> {
+        match query {
+            Query::Prepared(statement) => self.client.query_opt(statement, parameters).await,
+            Query::Whole(sql, types) => self.client.query_typed_opt(sql, &typed(parameters, types)).await,
+        }
+    }
+
+    pub(super) async fn execute(&self, query: &Query, parameters: &Parameters<'_>) -> Result<u64, Error> {
+        match query {
+            Query::Prepared(statement) => self.client.execute(statement, parameters).await,
+            Query::Whole(sql, types) => self.client.execute_typed(sql, &typed(parameters, types)).await,
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! What an error of the database means for a caller.
+
+use std::error::Error as _;
+
+use deadpool::managed::{PoolError, TimeoutType};
+use kvstore_storage::StoreError;
+use tokio_postgres::{Error, error::SqlState};
+
+use super::tls::refusal;
+
+/// The tables are not what this version works on.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum SchemaError {
+    #[error("the database has schema {found}; this version of kvstore knows up to {known}: use a newer kvstore")]
+    Newer { found: i32, known: i32 },
+    #[error("the database has schema {found}, and this version of kvstore needs {known}: run kvstore migrate")]
+    Older { found: i32, known: i32 },
+    #[error("the schema of the database can't be changed: {0}; let a role that may create tables run kvstore migrate")]
+    Refused(String),
+    #[error("the schema of the database can't be changed: {0}")]
+    Failed(String),
+    /// Others use the tables: worth another attempt.
+    #[error("the tables can't be changed while another session uses them for long, as pg_dump does: {0}")]
+    Held(String),
+    /// The connection broke; worth another attempt.
+    #[error("{0}")]
+    Broken(String),
+}
+
+/// Why the tables are not what they are to be.
+pub(super) fn schema_error(error: &Error) -> SchemaError {
+    match error.code() {
+        Some(code) if *code == SqlState::INSUFFICIENT_PRIVILEGE => SchemaError::Refused(told(error)),
+        _ if is_conflict(error) => SchemaError::Held(told(error)),
+        Some(code) if !code.code().starts_with("57") => SchemaError::Failed(told(error)),
+        _ => SchemaError::Broken(told(error)),
+    }
+}
+
+/// A connection could not be made.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConnectError {
+    /// The database can't be reached, or refused.
+    #[error("{}", told(.0))]
+    Database(#[from] Error),
+    /// A host does not answer, or is a standby. It may be another moment.
+    #[error("{0}")]
+    Host(String),
+    /// Its tables are not what this version works on.
+    #[error(transparent)]
+    Schema(#[from] SchemaError),
+}
+
+impl ConnectError {
+    /// Whether a server said it, or showed a certificate that is refused.
+    pub(super) fn is_said(&self) -> bool {
+        matches!(self, Self::Database(error) if error.code().is_some() || refusal(error).is_some())
+    }
+
+    /// Whether the database has as many connections as it takes, from all or from this role.
+    pub(super) fn is_of_number(&self) -> bool {
+        matches!(self, Self::Database(error) if error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS))
+    }
+}
+
+/// An error with its cause: by itself it often says no more than "db error".
+pub(super) fn told(error: &Error) -> String {
+    if let Some(db) = error.as_db_error() {
+        if is_of_pooler(db.code()) {
+            return format!("{}: a pooler in transaction mode stands before it; say --database-pooling transaction", db.message());
+        }
+        return format!("{} ({})", db.message(), db.code().code());
+    }
+    if let Some(refusal) = refusal(error) {
+        return refusal;
+    }
+    match error.source() {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
+}
+
+/// Whether prepared statements are not where they were left.
+fn is_of_pooler(code: &SqlState) -> bool {
+    [SqlState::INVALID_SQL_STATEMENT_NAME, SqlState::DUPLICATE_PSTATEMENT].contains(code)
+}
+
+/// Whether the connection is of no more use.
+pub(super) fn is_broken(error: &Error) -> bool {
+    match error.code() {
+        Some(code) => is_from_ending_server(code),
+        // Neither the server nor the codec said it: the socket did.
+        None => error.is_closed() || error.source().is_some_and(|source| source.is::<std::io::Error>()),
+    }
+}
+
+fn is_from_ending_server(code: &SqlState) -> bool {
+    [SqlState::ADMIN_SHUTDOWN, SqlState::CRASH_SHUTDOWN, SqlState::CANNOT_CONNECT_NOW, SqlState::IDLE_SESSION_TIMEOUT].contains(code)
+        || code.code().starts_with("08")
+        // The last is `transaction_timeout`, of PostgreSQL 17.
+        || ["25P03", "25P04"].contains(&code.code())
+}
+
+/// Whether all connections lead to a server that no longer takes writes, or is about to end.
+pub(super) fn empties_pool(error: &Error) -> bool {
+    error.code().is_some_and(|code| [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::ADMIN_SHUTDOWN].contains(code))
+}
+
+/// Whether a transaction was refused since it may only read.
+pub(super) fn is_read_only(error: &Error) -> bool {
+    error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION)
+}
+
+/// Whether evaluating anew may succeed: a serialization failure, a deadlock, a row that was held too long.
+pub(super) fn is_conflict(error: &Error) -> bool {
+    error.code().is_some_and(|code| code.code().starts_with("40") || *code == SqlState::LOCK_NOT_AVAILABLE)
+}
+
+/// The error of a statement that certainly changed nothing that lasts.
+pub(super) fn not_applied(error: &Error) -> StoreError {
+    let Some(code) = error.code() else { return StoreError::Unavailable(told(error)) };
+    let unavailable = [
+        SqlState::QUERY_CANCELED,
+        SqlState::DISK_FULL,
+        SqlState::OUT_OF_MEMORY,
+        SqlState::TOO_MANY_CONNECTIONS,
+        SqlState::UNDEFINED_TABLE,
+        SqlState::INSUFFICIENT_PRIVILEGE,
+    ];
+    if is_read_only(error) {
+        StoreError::ReadOnly
+    } else if is_conflict(error) {
+        StoreError::Overloaded("other writes change the same keys all the time")
+    } else if is_from_ending_server(code) || is_of_pooler(code) || unavailable.contains(code) {
+        StoreError::Unavailable(told(error))
+    } else {
+        StoreError::Read(told(error))
+    }
+}
+
+/// No connection could be had.
+pub(super) fn no_connection(error: PoolError<ConnectError>) -> StoreError {
+    match error {
+        PoolError::Timeout(TimeoutType::Wait) => StoreError::Overloaded("all connections to the database are in use"),
+        PoolError::Timeout(_) => StoreError::Unavailable("the database does not answer".into()),
+        PoolError::Backend(error) => StoreError::Unavailable(error.to_string()),
+        PoolError::Closed => StoreError::Stopping,
+        PoolError::NoRuntimeSpecified | PoolError::PostCreateHook(_) => StoreError::Unavailable(error.to_string()),
+    }
+}
+
+/// Why statements came to nothing, before any commit was sent.
+pub(super) enum Fault {
+    Database(Error),
+    Store(StoreError),
+}
+
+impl From<StoreError> for Fault {
+    fn from(error: StoreError) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl Fault {
+    pub(super) fn told(self) -> StoreError {
+        match self {
+            Self::Database(error) => not_applied(&error),
+            Self::Store(error) => error,
+        }
+    }
+
+    /// Whether the same read may succeed at once: on another connection, or where it conflicted though it is alone, as it can where
+    /// transactions are serializable by default.
+    pub(super) fn is_worth_repeating(&self) -> bool {
+        let is_serial = |error: &Error| error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE);
+        self.is_broken_connection() || matches!(self, Self::Database(error) if is_serial(error))
+    }
+
+    /// Whether the connection is of no more use.
+    pub(super) fn is_broken_connection(&self) -> bool {
+        matches!(self, Self::Database(error) if is_broken(error))
+    }
+
+    /// Whether a statement failed, and nothing else: its connection is whole.
+    pub(super) fn is_of_statement(&self) -> bool {
+        matches!(self, Self::Database(error) if error.code().is_some() && !is_broken(error) && !empties_pool(error))
+    }
+
+    pub(super) fn is_conflict(&self) -> bool {
+        matches!(self, Self::Database(error) if is_conflict(error))
+    }
+}
+
+/// Why an attempt came to nothing. `error` is what to say if it was the last.
+pub(super) enum Failure {
+    /// Not applied: others changed what it rests on, or the connection broke before the commit was sent. Worth another attempt.
+    Again(StoreError),
+    /// Not applied: the database refuses it. The other members may be fine.
+    Refused(StoreError),
+    /// Nothing more can be done: not applied, or unknown.
+    Final(StoreError),
+}
+
+/// Before a commit was sent, a connection that broke has changed nothing.
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Self {
+        let is_worth_another = fault.is_broken_connection() || fault.is_conflict();
+        match fault {
+            Fault::Store(error) => Self::Final(error),
+            fault if is_worth_another => Self::Again(fault.told()),
+            fault => match fault.told() {
+                error @ (StoreError::Unavailable(_) | StoreError::ReadOnly) => Self::Final(error),
+                error => Self::Refused(error),
+            },
+        }
+    }
+}
+
+/// Others wrote what it rests on.
+pub(super) fn conflict() -> Failure {
+    Failure::Again(StoreError::Overloaded("other writes change the same keys all the time"))
+}

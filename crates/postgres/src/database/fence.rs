@@ -1,0 +1,110 @@
+//! The fence of a cache before this store: its turns, each a transaction that holds the fence's row. A turn that opens reads the
+//! nodes' rows once it holds it, so a node that joins is either seen by it or sees the fence open.
+
+use kvstore_storage::{Agreement, Fence, FenceNode, NodeId, StoreError, Turn};
+use tokio_postgres::Row;
+
+use super::{
+    connection::{Connection, within},
+    pool::retried,
+    pooling::Purpose,
+    rows::{self, bigint},
+    shared::Shared,
+};
+
+impl Shared {
+    /// Takes a turn.
+    pub(super) async fn fence(&self, node: NodeId, turn: &Turn) -> Result<Fence, StoreError> {
+        if *turn == Turn::Look {
+            let row = retried!(self, lease => lease.query_one(&lease.statements.fence_look, &[]))?;
+            return self.told(&row, &[]);
+        }
+        let mut lease = self.pool.get().await?;
+        let warnings = lease.warnings();
+        lease.begin();
+        // A COMMIT that waits for a standby must not be cancelled: it would be seen, and might be lost.
+        lease.commit();
+        let answer = within(async {
+            lease.start(Purpose::Write).await?;
+            lease.query_one(&lease.statements.fence_lock, &[]).await?;
+            change(&lease, node, turn).await?;
+            let fence = lease.query_one(&lease.statements.fence_look, &[]).await?;
+            let nodes = lease.query(&lease.statements.fence_nodes, &[]).await?;
+            // What becomes of a lost COMMIT does not matter: a turn can be taken twice.
+            lease.client.batch_execute("COMMIT").await?;
+            Ok((fence, nodes))
+        });
+        let answer = answer.await;
+        let (fence, nodes) = lease.settle(answer).map_err(super::error::Fault::told)?;
+        if lease.warnings() != warnings {
+            // A standby did not confirm: after a failover the turn might not have been taken.
+            return Err(StoreError::Unavailable("the database did not confirm a turn at the fence".into()));
+        }
+        lease.end();
+        self.told(&fence, &nodes)
+    }
+
+    fn told(&self, fence: &Row, nodes: &[Row]) -> Result<Fence, StoreError> {
+        let server = number(rows::column(fence, 6)?);
+        self.note_server(server);
+        Ok(Fence {
+            store: identity([number(rows::column(fence, 0)?), number(rows::column(fence, 7)?), server]),
+            server,
+            epoch: number(rows::column(fence, 1)?),
+            open: rows::column(fence, 2)?,
+            instance: rows::column(fence, 3)?,
+            now: self.time.read(fence, 4)?.at,
+            nodes: nodes.iter().map(node_of).collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+/// Tells a database on a run of its server from every other. A dump shares the random number that was made with the tables, a copy within
+/// the server its start, and a copy of its files all but that.
+fn identity(parts: [u64; 3]) -> u64 {
+    // An odd factor loses nothing: the golden ratio spreads small differences over all bits.
+    parts.into_iter().fold(0, |all: u64, part| (all.rotate_left(32) ^ part).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}
+
+async fn change(connection: &Connection, node: NodeId, turn: &Turn) -> Result<(), tokio_postgres::Error> {
+    let statements = &*connection.statements;
+    let node = signed(node);
+    let nobody: (Option<i64>, Option<&str>) = (None, None);
+    match turn {
+        Turn::Look => {}
+        Turn::Beat { agreed } => {
+            let (epoch, instance) = agreed.as_ref().map_or(nobody, |agreed| (Some(bigint(agreed.epoch)), Some(&*agreed.instance)));
+            connection.execute(&statements.fence_beat, &[&node, &epoch, &instance]).await?;
+        }
+        Turn::Close => {
+            connection.execute(&statements.fence_close, &[]).await?;
+            connection.execute(&statements.fence_beat, &[&node, &nobody.0, &nobody.1]).await?;
+        }
+        Turn::Open(Agreement { epoch, instance }) => {
+            connection.execute(&statements.fence_open, &[&bigint(*epoch), instance]).await?;
+        }
+        Turn::Remove { node, beats } => {
+            connection.execute(&statements.fence_remove, &[&signed(*node), &bigint(*beats)]).await?;
+        }
+        Turn::Leave => {
+            connection.execute(&statements.fence_leave, &[&node]).await?;
+        }
+    }
+    Ok(())
+}
+
+fn node_of(row: &Row) -> Result<FenceNode, StoreError> {
+    let (epoch, instance): (Option<i64>, Option<String>) = (rows::column(row, 2)?, rows::column(row, 3)?);
+    let agreed = epoch.zip(instance).map(|(epoch, instance)| Agreement { epoch: number(epoch), instance });
+    Ok(FenceNode { node: NodeId(rows::column::<i64>(row, 0)?.cast_unsigned()), beats: number(rows::column(row, 1)?), agreed })
+}
+
+/// A node's number with all its bits.
+const fn signed(node: NodeId) -> i64 {
+    node.0.cast_signed()
+}
+
+/// A number that is never negative.
+fn number(stored: i64) -> u64 {
+    u64::try_from(stored).unwrap_or_default()
+}

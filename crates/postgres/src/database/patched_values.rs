@@ -1,0 +1,63 @@
+//! The values that a group patches. They are read once their headers are there, and rest on the same revisions.
+
+use std::collections::HashMap;
+
+use kvstore_storage::{EngineError, ValueShare, hold_for_patch};
+use kvstore_types::{Entry, Key, Value, WriteBatch};
+
+use super::{
+    connection::within,
+    error::{Failure, conflict},
+    pool::Lease,
+    rows::{self, Stored, bigint},
+    shared::Shared,
+};
+
+impl Shared {
+    /// Reads them, each at the revision that its header told. Their memory is reserved before that.
+    pub(super) async fn patched_values(
+        &self,
+        lease: &mut Lease,
+        batches: &[&WriteBatch],
+        stored: &HashMap<Key, Stored>,
+    ) -> Result<HashMap<Key, Value>, Failure> {
+        let no_room = |error: EngineError| Failure::Refused(error.into());
+        let mut entries = HashMap::new();
+        for (key, _) in batches.iter().flat_map(|batch| batch.patches()) {
+            if let Some(header) = stored.get(key).and_then(Stored::entry)
+                && !entries.contains_key(key)
+            {
+                let share = ValueShare::take(&self.budget, header.value_len).map_err(no_room)?;
+                entries.insert(key, (Entry { key: key.clone(), header, media_type: None, value: None }, share));
+            }
+        }
+        if entries.is_empty() {
+            return Ok(HashMap::new());
+        }
+        let names: Vec<_> = entries.keys().map(|key| key.as_str()).collect();
+        let revisions: Vec<_> = entries.values().map(|(entry, _)| bigint(entry.header.revision.0)).collect();
+        let answer = within(lease.query(&lease.statements.page_values_at, &[&names, &revisions])).await;
+        let rows = lease.settle(answer)?;
+        let mut values = HashMap::with_capacity(rows.len());
+        for row in &rows {
+            // An expired entry may have been removed since its header was read: its value goes, and its revision stays.
+            if rows::column::<Option<&[u8]>>(row, 1).map_err(Failure::Final)?.is_none() {
+                continue;
+            }
+            let Some((mut entry, share)) = entries.remove(&rows::key(row).map_err(Failure::Final)?) else { continue };
+            rows::add_value(&mut entry, row).map_err(Failure::Final)?;
+            let bytes = share.hold(entry.value.unwrap_or_default());
+            values.insert(entry.key, Value { bytes, media_type: entry.media_type });
+        }
+        if !entries.is_empty() {
+            // One was written since its header was read.
+            return Err(conflict());
+        }
+        for (key, patch) in batches.iter().flat_map(|batch| batch.patches()) {
+            if let Some(value) = values.remove(key) {
+                values.insert(key.clone(), hold_for_patch(&self.budget, patch, value).map_err(no_room)?);
+            }
+        }
+        Ok(values)
+    }
+}

@@ -1,0 +1,224 @@
+//! Reading single keys, and many from one snapshot.
+//!
+//! What is due needs care (see the module's page): a row that has just expired may be one that a writer, who took its time before,
+//! still changes as a live one. So a reader that meets such a row takes a share of it first, which waits for that writer.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::try_join_all;
+use kvstore_storage::{Allowance, EngineError, Held, StoreError, ValueShare};
+use kvstore_types::{Entry, Header, Key, Projection, Revision, Timestamp, limits::INLINE_VALUE_BYTES_MAX};
+use tokio_postgres::Row;
+
+use super::{
+    connection::within,
+    distribute::by_shard,
+    error::Fault,
+    limits::{CONFIRMATIONS_MAX, DATABASE_ATTEMPTS_MAX, DATABASE_LOCK_MS_MAX},
+    pool::{leave, retried},
+    pooling::Purpose,
+    rows::{self, AFTER_HEADER, Stored, bigint},
+    shared::Shared,
+    visibility::{Seen, seen},
+};
+
+/// Entries, and what has just expired beside them.
+type Sorted = (HashMap<Key, Entry>, JustExpired);
+
+/// Entries that have just expired.
+#[derive(Debug, Default)]
+pub(super) struct JustExpired {
+    keys: Vec<(Key, Revision)>,
+    /// The last expiry of them.
+    latest: Timestamp,
+}
+
+impl JustExpired {
+    pub(super) fn add(&mut self, key: Key, header: &Header) {
+        self.keys.push((key, header.revision));
+        self.latest = self.latest.max(header.expires_at.unwrap_or_default());
+    }
+
+    /// The key at a place, in the order in which they were added.
+    pub(super) fn key(&self, place: usize) -> Option<&Key> {
+        self.keys.get(place).map(|(key, _)| key)
+    }
+}
+
+impl Shared {
+    pub(super) async fn read(&self, key: &Key, projection: Projection) -> Result<Option<Entry>, StoreError> {
+        let name = key.as_str();
+        let row = match projection {
+            Projection::Full => retried!(self, lease => lease.query_opt(&lease.statements.read, &[&name])),
+            Projection::Header => retried!(self, lease => lease.query_opt(&lease.statements.read_header, &[&name])),
+        }?;
+        let Some(row) = row else { return Ok(None) };
+        let stored = rows::stored(&row)?;
+        match seen(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
+            Seen::There if projection == Projection::Header && rows::needs_value(&row, &stored.header)? => {
+                let _share = ValueShare::take(&self.budget, stored.header.value_len)?;
+                let entry = Box::pin(self.read(key, Projection::Full)).await?;
+                Ok(entry.map(|entry| Entry { value: None, ..entry }))
+            }
+            Seen::There => Ok(Some(entry(key, &stored, &row, projection)?)),
+            Seen::Absent => Ok(None),
+            Seen::JustExpired => match self.read_once_free(key, &stored, projection).await {
+                // Nobody can write it. Where a write was under way when the database became read-only, it may still be seen later.
+                Err(StoreError::ReadOnly) => Ok(None),
+                read => read,
+            },
+        }
+    }
+
+    /// Reads a key once no writer holds it any more. What is due then is absent for good.
+    async fn read_once_free(&self, key: &Key, expired: &Stored, projection: Projection) -> Result<Option<Entry>, StoreError> {
+        self.expire(expired.header.expires_at.unwrap_or_default()).await?;
+        let row = retried!(self, lease => lease.limited(lease.query_opt(&lease.statements.read_shared, &[&key.as_str()])))?;
+        let Some(row) = row else { return Ok(None) };
+        let stored = rows::stored(&row)?;
+        match seen(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
+            Seen::There => Ok(Some(entry(key, &stored, &row, projection)?)),
+            Seen::Absent | Seen::JustExpired => Ok(None),
+        }
+    }
+
+    /// Small values come with their headers; larger ones once there is room for them, each at the revision that its header told.
+    pub(super) async fn read_many(&self, keys: &[Key]) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+        let names: Vec<_> = keys.iter().map(Key::as_str).collect();
+        let small = bigint(INLINE_VALUE_BYTES_MAX as u64);
+        for _ in 0..DATABASE_ATTEMPTS_MAX {
+            let rows = retried!(self, lease => lease.query(&lease.statements.read_small, &[&names, &small]))?;
+            let (mut found, just_expired) = self.sort(rows)?;
+            let mut room = Allowance::of(&self.budget);
+            for entry in keys.iter().filter_map(|key| found.get(key)) {
+                room.take(&entry.key, entry.header.value_len).map_err(EngineError::from)?;
+            }
+            if self.confirm(&just_expired).await?.is_none() && self.read_large(&mut found).await? {
+                return Ok(room.hold(keys.iter().map(|key| found.get(key).cloned()).collect()));
+            }
+        }
+        Err(StoreError::Overloaded("other writes change the same keys all the time"))
+    }
+
+    /// Reads the values that are missing still. `false` where one was changed since its header was read.
+    async fn read_large(&self, found: &mut HashMap<Key, Entry>) -> Result<bool, StoreError> {
+        let missing = || found.values().filter(|entry| entry.value.is_none());
+        let names: Vec<_> = missing().map(|entry| entry.key.as_str().to_owned()).collect();
+        let revisions: Vec<_> = missing().map(|entry| bigint(entry.header.revision.0)).collect();
+        if names.is_empty() {
+            return Ok(true);
+        }
+        let rows = retried!(self, lease => lease.query(&lease.statements.page_values_at, &[&names, &revisions]))?;
+        for row in &rows {
+            if let Some(entry) = found.get_mut(&rows::key(row)?) {
+                rows::add_value(entry, row)?;
+            }
+        }
+        Ok(rows.len() == names.len())
+    }
+
+    /// Waits for the writers of keys that have just expired. In return the place of the first that was changed since, or that somebody may
+    /// still change, where there is one: what was read with it must be read again.
+    pub(super) async fn confirm(&self, just_expired: &JustExpired) -> Result<Option<usize>, StoreError> {
+        if just_expired.keys.is_empty() {
+            return Ok(None);
+        }
+        match self.confirm_some(just_expired).await {
+            // As for a single key: nobody can write them.
+            Err(StoreError::ReadOnly) => Ok(None),
+            confirmed => confirmed,
+        }
+    }
+
+    async fn confirm_some(&self, just_expired: &JustExpired) -> Result<Option<usize>, StoreError> {
+        self.expire(just_expired.latest).await?;
+        let (begun, mut confirmed) = (Instant::now(), 0);
+        for keys in just_expired.keys.chunks(CONFIRMATIONS_MAX) {
+            if confirmed > 0 && begun.elapsed() > Duration::from_millis(DATABASE_LOCK_MS_MAX) {
+                // Each statement may wait for rows: together they wait hardly longer than one.
+                return Ok(Some(confirmed));
+            }
+            let changed = match self.find_changed(keys).await {
+                // A page can end before what is held.
+                Err(StoreError::Overloaded(_)) if confirmed > 0 => Some(0),
+                changed => changed?,
+            };
+            if let Some(place) = changed {
+                return Ok(Some(confirmed + place));
+            }
+            confirmed += keys.len();
+        }
+        Ok(None)
+    }
+
+    async fn find_changed(&self, keys: &[(Key, Revision)]) -> Result<Option<usize>, StoreError> {
+        let names: Vec<_> = keys.iter().map(|(key, _)| key.as_str()).collect();
+        let rows = if self.pool.is_distributed() {
+            match self.confirm_by_shard(&names).await {
+                // It met a sweeper halfway, which locks rows of several shards too.
+                Err(fault) if fault.is_conflict() => return Ok(Some(0)),
+                rows => rows.map_err(Fault::told)?,
+            }
+        } else {
+            retried!(self, lease => lease.limited(lease.query(&lease.statements.confirm, &[&names])))?
+        };
+        let mut revisions = HashMap::with_capacity(rows.len());
+        for row in &rows {
+            revisions.insert(rows::column::<&str>(row, 0)?, rows::column::<i64>(row, 1)?);
+        }
+        // Reclaimed it keeps its revision, and then its row may go: that changes nothing.
+        let is_changed = |(key, revision): &(Key, Revision)| revisions.get(key.as_str()).is_some_and(|now| *now != bigint(revision.0));
+        Ok(keys.iter().position(is_changed))
+    }
+
+    /// The rows under these names, a statement for each shard of them. All are one transaction, which is undone, so that no lock is
+    /// written to disk.
+    async fn confirm_by_shard(&self, names: &[&str]) -> Result<Vec<Row>, Fault> {
+        let mut lease = self.pool.get().await?;
+        lease.begin();
+        let answer = within(async {
+            let shards = by_shard(&lease.client, names).await?;
+            let (lease, confirm) = (&lease, &lease.statements.confirm);
+            let rows = try_join_all(shards.iter().map(|names| async move { lease.query(confirm, &[names]).await }));
+            let ((), rows) = tokio::try_join!(biased; lease.start(Purpose::Write), rows)?;
+            Ok(rows.into_iter().flatten().collect())
+        });
+        let answer = answer.await;
+        let rows = lease.settle(answer)?;
+        leave(lease).await;
+        Ok(rows)
+    }
+
+    /// The entries among rows, and those that have just expired.
+    fn sort(&self, rows: Vec<Row>) -> Result<Sorted, StoreError> {
+        let (mut found, mut just_expired) = (HashMap::with_capacity(rows.len()), JustExpired::default());
+        // One time for all of them, which is not before any of them was read.
+        let mut now = self.time.at(0);
+        for row in &rows {
+            now = now.max(self.time.at(rows::column(row, AFTER_HEADER)?));
+        }
+        for row in rows {
+            let (key, stored) = (rows::key(&row)?, rows::stored(&row)?);
+            match seen(&stored, now) {
+                Seen::There => {
+                    let value = rows::value_if_read(&row, AFTER_HEADER + 1, &stored.header)?;
+                    found.insert(key.clone(), rows::entry(&row, key, stored.header, value)?);
+                }
+                Seen::Absent => {}
+                Seen::JustExpired => just_expired.add(key, &stored.header),
+            }
+        }
+        Ok((found, just_expired))
+    }
+}
+
+fn entry(key: &Key, stored: &Stored, row: &Row, projection: Projection) -> Result<Entry, StoreError> {
+    let value = match projection {
+        Projection::Full => Some(rows::value(row, AFTER_HEADER + 1, &stored.header)?),
+        Projection::Header => None,
+    };
+    rows::entry(row, key.clone(), stored.header, value)
+}

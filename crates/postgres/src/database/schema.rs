@@ -1,0 +1,150 @@
+//! The tables: numbered migrations, run or checked by the first connection. One transaction holds the lock under which ten nodes that
+//! start at once wait for each other, and all that is changed.
+
+use std::time::{Duration, Instant};
+
+use kvstore_storage::OpenError;
+use refinery_core::{
+    AsyncMigrate, Migration, Runner,
+    error::Kind,
+    traits::r#async::{AsyncQuery, AsyncTransaction},
+};
+use tokio_postgres::{Client, Error, error::SqlState};
+
+use super::{
+    config::{Migrate, PostgresConfig},
+    error::{SchemaError, schema_error, told},
+    limits::{DATABASE_MIGRATION_LOCK_MS_MAX, DATABASE_MIGRATION_PAUSE_MS, DATABASE_MIGRATION_WAIT_MS_MAX},
+    table_lock::{KEEP_VACUUM_OUT, OUTWAIT_VACUUM, begin_alone},
+    target::Reached,
+};
+
+/// Every migration: what was released is never changed, only followed.
+const MIGRATIONS: &[(&str, &str)] = &[
+    ("V1__entries", include_str!("migrations/V1__entries.sql")),
+    ("V2__fence", include_str!("migrations/V2__fence.sql")),
+    ("V3__media_types", include_str!("migrations/V3__media_types.sql")),
+];
+
+fn runner() -> Result<Runner, SchemaError> {
+    let migrations = MIGRATIONS.iter().map(|(name, sql)| Migration::unapplied(name, sql)).collect::<Result<Vec<_>, _>>();
+    Ok(Runner::new(&migrations.map_err(|error| SchemaError::Failed(error.to_string()))?))
+}
+
+/// The schema that this version needs.
+pub(super) fn known() -> i32 {
+    runner().map(|runner| newest(&runner)).unwrap_or_default()
+}
+
+fn newest(runner: &Runner) -> i32 {
+    runner.get_migrations().iter().map(Migration::version).max().unwrap_or_default()
+}
+
+/// The schema that the database has; 0 for none.
+pub(super) async fn found(client: &Client) -> Result<i32, SchemaError> {
+    match client.query_typed_one("SELECT coalesce(max(version), 0) FROM refinery_schema_history", &[]).await {
+        Ok(row) => row.try_get(0).map_err(|error| SchemaError::Failed(told(&error))),
+        Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(0),
+        Err(error) => Err(schema_error(&error)),
+    }
+}
+
+/// Connects, and makes sure that the tables are those of this version. Says how many migrations ran.
+pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> {
+    let database = |error: &dyn std::fmt::Display| OpenError::Database(error.to_string());
+    let Reached { client, driver, .. } = config.target.connect().await.map_err(|error| database(&error))?;
+    let driven = tokio::spawn(driver);
+    let ran = ensure(&client, Migrate::Run, Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX)).await;
+    driven.abort();
+    ran.map_err(|error| database(&error))
+}
+
+/// Makes sure that the tables are those of this version. Says how many migrations ran. Waits about so long for others that change or use
+/// the tables.
+pub(super) async fn ensure(client: &Client, migrate: Migrate, wait: Duration) -> Result<usize, SchemaError> {
+    let runner = runner()?;
+    let known = newest(&runner);
+    match found(client).await? {
+        same if same == known => return Ok(0),
+        newer if newer > known => return Err(SchemaError::Newer { found: newer, known }),
+        older if migrate == Migrate::Check => return Err(SchemaError::Older { found: older, known }),
+        _ => {}
+    }
+    let deadline = Instant::now() + wait;
+    begin_alone(client, deadline).await?;
+    let ran = run(client, &runner, deadline).await;
+    let end = if ran.is_ok() { "COMMIT" } else { "ROLLBACK" };
+    let ended = client.batch_execute(end).await.map_err(|error| schema_error(&error));
+    let ran = ran?;
+    ended.map(|()| ran)
+}
+
+/// Runs the migrations once the tables are free. Reads that come while a change waits for its table wait behind it: so it never waits for
+/// long, and they get on between two attempts. The lock among nodes is held throughout, or they would try in turn.
+async fn run(client: &Client, runner: &Runner, deadline: Instant) -> Result<usize, SchemaError> {
+    let failed = |error: Error| schema_error(&error);
+    client.batch_execute("SAVEPOINT unchanged").await.map_err(failed)?;
+    loop {
+        let error = match try_run(client, runner).await {
+            Err(SchemaError::Held(error)) if Instant::now() < deadline => error,
+            ended => return ended,
+        };
+        tracing::debug!(error, "the tables are in use; their change is tried again");
+        client.batch_execute("ROLLBACK TO SAVEPOINT unchanged").await.map_err(failed)?;
+        tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_PAUSE_MS)).await;
+    }
+}
+
+async fn try_run(client: &Client, runner: &Runner) -> Result<usize, SchemaError> {
+    let has_tables = has_tables(client).await.map_err(|error| schema_error(&error))?;
+    let limit = format!("SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}");
+    let first = if has_tables { format!("{OUTWAIT_VACUUM}; {KEEP_VACUUM_OUT}; {limit}") } else { limit };
+    client.batch_execute(&first).await.map_err(|error| schema_error(&error))?;
+    let run = runner.run_async(&mut InTransaction(client)).await;
+    let report = run.map_err(|error| match error.kind() {
+        Kind::Connection(_, cause) => match cause.downcast_ref::<Error>() {
+            Some(cause) => schema_error(cause),
+            None => SchemaError::Failed(error.to_string()),
+        },
+        _ => SchemaError::Failed(error.to_string()),
+    })?;
+    Ok(report.applied_migrations().len())
+}
+
+async fn has_tables(client: &Client) -> Result<bool, Error> {
+    client.query_typed_one("SELECT to_regclass('kv') IS NOT NULL", &[]).await?.try_get(0)
+}
+
+/// The transaction that holds the lock, as refinery's connection: by itself it would begin one for each migration.
+struct InTransaction<'a>(&'a Client);
+
+impl AsyncTransaction for InTransaction<'_> {
+    type Error = Error;
+
+    async fn execute<'a, T: Iterator<Item = &'a str> + Send + 'a>(&'a mut self, statements: T) -> Result<usize, Error> {
+        let mut count = 0;
+        for statement in statements {
+            self.0.batch_execute(statement).await?;
+            count += 1;
+        }
+        Ok(count)
+    }
+}
+
+impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
+    async fn query(&mut self, history: &str) -> Result<Vec<Migration>, Error> {
+        let rows = self.0.query_typed(history, &[]).await?;
+        let known: Vec<_> = MIGRATIONS.iter().filter_map(|(name, sql)| Migration::unapplied(name, sql).ok()).collect();
+        let mut applied = Vec::with_capacity(rows.len());
+        for row in rows {
+            let (version, name, checksum): (i32, &str, &str) = (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
+            let same = known.iter().find(|known| known.version() == version && known.checksum().to_string() == checksum);
+            // One of the same number without its statements is another one, and refinery refuses it.
+            let other = || Migration::unapplied(&format!("V{version}__{name}"), "").ok();
+            applied.extend(same.cloned().or_else(other));
+        }
+        Ok(applied)
+    }
+}
+
+impl AsyncMigrate for InTransaction<'_> {}

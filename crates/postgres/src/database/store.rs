@@ -1,0 +1,224 @@
+//! `PostgresStore`: the Store itself.
+
+use std::{
+    sync::{Arc, atomic::AtomicU64},
+    time::{Duration, Instant},
+};
+
+use async_trait::async_trait;
+use deadpool::managed::PoolError;
+use kvstore_storage::{
+    BackingStore, Capabilities, Checkpoint, Cover, Fence, Held, NodeId, OpenError, Status, Store, StoreError, StoreState, Turn,
+};
+use kvstore_types::{Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, WriteBatch};
+use parking_lot::Mutex;
+
+use super::{
+    config::PostgresConfig,
+    error::{ConnectError, SchemaError, told},
+    pool::{Lease, Pool, retried},
+    read_batches,
+    read_queue::ReadQueue,
+    shared::Shared,
+    sweep::{ExpirySweeper, Rounds},
+    time::{StoreTime, TimeSource},
+    tls::refusal,
+    write_queue::Queue,
+};
+use crate::boot_instant::BootInstant;
+
+/// What to do about a database that only reads.
+const READ_ONLY: &str = "the database is read-only (default_transaction_read_only), as hosts make it when its disk is nearly full; make room there, or switch that off";
+
+/// A store over a database.
+pub(crate) struct PostgresStore {
+    shared: Arc<Shared>,
+    queue: Queue,
+    sweeper: ExpirySweeper,
+}
+
+impl PostgresStore {
+    /// Connects, and makes the tables where they are missing. A database that is away may come back: the store starts and says that it
+    /// can't reach it.
+    pub(crate) async fn open(config: PostgresConfig, source: TimeSource) -> Result<Arc<dyn BackingStore>, OpenError> {
+        let time = Arc::new(StoreTime::new(source));
+        let (reclaim_every, idempotency_bytes, write_max) = (config.reclaim_every, config.idempotency_bytes, config.write_max);
+        let (arrival_max, budget) = (config.arrival_max, config.budget.clone());
+        let pool = Pool::new(config, Arc::clone(&time)).map_err(OpenError::Database)?;
+        let mut is_reached = false;
+        match pool.try_get().await {
+            Ok(lease) => {
+                refuse_unfit(&lease).await?;
+                is_reached = true;
+            }
+            Err(PoolError::Backend(error)) => {
+                if let Some(fatal) = fatal(&error) {
+                    return Err(fatal);
+                }
+            }
+            // Too slow, for now.
+            Err(_) => {}
+        }
+        let shared = Arc::new(Shared {
+            pool,
+            time,
+            reads: ReadQueue::default(),
+            budget,
+            arrival_max,
+            applied: AtomicU64::new(0),
+            server: AtomicU64::new(0),
+            sources: Mutex::default(),
+            contended: Mutex::new(None),
+        });
+        // Of a new database it is known only now that its revisions begin at 1. Where this fails the first write does it.
+        if is_reached && shared.advance_revisions(Revision(0)).await.is_err() {
+            tracing::debug!("the database takes no writes yet");
+        }
+        let queue = Queue::start(Arc::clone(&shared), write_max);
+        let sweeper = ExpirySweeper::start(&shared, reclaim_every, Rounds::new(idempotency_bytes));
+        Ok(Arc::new(Self { shared, queue, sweeper }))
+    }
+
+    async fn restore_in_task(&self, batch: Arc<RestoreBatch>, cover: Option<Box<dyn Cover>>) -> Result<RestoreOutcome, StoreError> {
+        if self.queue.is_stopping() {
+            return Err(StoreError::Stopping);
+        }
+        // A task of its own: a caller that goes away must not break off a commit.
+        let (shared, until) = (Arc::clone(&self.shared), BootInstant::now().after(self.queue.write_max()));
+        let restoring = tokio::spawn(async move {
+            let restored = shared.restore(&batch, until, cover.as_deref()).await;
+            if let Some(cover) = cover {
+                cover.conclude(&restored);
+            }
+            restored
+        });
+        restoring.await.map_err(|error| StoreError::Unknown(error.to_string()))?
+    }
+}
+
+/// A role that may not write would start, say that it is ready, and refuse every write. In most encodings many keys have no form.
+async fn refuse_unfit(lease: &Lease) -> Result<(), OpenError> {
+    // Where the question fails the database is going away, and every request will find out.
+    let Ok(row) = lease.client.query_typed_one(include_str!("sql/examine.sql"), &[]).await else { return Ok(()) };
+    let told = |error: tokio_postgres::Error| OpenError::Database(error.to_string());
+    let (role, missing): (String, Vec<String>) = (row.try_get("role").map_err(told)?, row.try_get("missing").map_err(told)?);
+    let encoding: String = row.try_get("server_encoding").map_err(told)?;
+    if !["UTF8", "SQL_ASCII"].contains(&&*encoding) {
+        return Err(OpenError::Database(format!("the database has the encoding {encoding}; make one with ENCODING 'UTF8'")));
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(OpenError::Database(format!("the role {role} lacks rights on the tables: GRANT it {}", missing.join(", "))))
+}
+
+/// What does not heal by itself.
+fn fatal(error: &ConnectError) -> Option<OpenError> {
+    match error {
+        ConnectError::Host(_) | ConnectError::Schema(SchemaError::Broken(_) | SchemaError::Held(_)) => None,
+        ConnectError::Schema(error) => Some(OpenError::Database(error.to_string())),
+        ConnectError::Database(error) => {
+            use tokio_postgres::error::SqlState;
+            let refused = [
+                SqlState::INVALID_PASSWORD,
+                SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
+                SqlState::INVALID_CATALOG_NAME,
+                SqlState::INSUFFICIENT_PRIVILEGE,
+                SqlState::UNDEFINED_TABLE,
+            ];
+            let is_refused = error.code().is_some_and(|code| refused.contains(code));
+            // It answered, but not as PostgreSQL does: what came can't be parsed, or ends in the middle of a message.
+            let io = std::error::Error::source(error).and_then(|source| source.downcast_ref::<std::io::Error>());
+            let is_garbled = io.map_or(!error.is_closed(), |io| io.kind() == std::io::ErrorKind::Other);
+            let is_other_protocol = error.code().is_none() && is_garbled;
+            (is_refused || is_other_protocol || refusal(error).is_some()).then(|| OpenError::Database(told(error)))
+        }
+    }
+}
+
+#[async_trait]
+impl BackingStore for PostgresStore {
+    async fn fence(&self, node: NodeId, turn: &Turn) -> Result<Fence, StoreError> {
+        self.shared.fence(node, turn).await
+    }
+
+    async fn write_under(&self, batch: Arc<WriteBatch>, cover: Box<dyn Cover>) -> Result<Outcome, StoreError> {
+        self.queue.submit(batch, Some(cover)).await
+    }
+
+    async fn restore_under(&self, batch: Arc<RestoreBatch>, cover: Box<dyn Cover>) -> Result<RestoreOutcome, StoreError> {
+        self.restore_in_task(batch, Some(cover)).await
+    }
+}
+
+#[async_trait]
+impl Store for PostgresStore {
+    async fn read(&self, key: &Key, projection: Projection, _: Consistency) -> Result<Option<Entry>, StoreError> {
+        match projection {
+            Projection::Full => read_batches::read(&self.shared, key).await,
+            Projection::Header => self.shared.read(key, projection).await,
+        }
+    }
+
+    async fn read_many(&self, keys: &[Key], _: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+        self.shared.read_many(keys).await
+    }
+
+    async fn read_range(&self, scan: &RangeQuery, _: Consistency) -> Result<Held<Page>, StoreError> {
+        self.shared.read_range(scan).await
+    }
+
+    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+        self.queue.submit(batch, None).await
+    }
+
+    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
+        Err(StoreError::NotSupported("the data is in PostgreSQL, whose own tools (pg_dump, pg_basebackup) make copies"))
+    }
+
+    async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        self.restore_in_task(batch, None).await
+    }
+
+    fn applied_revision(&self) -> Revision {
+        self.shared.applied()
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { store_wide_order: false, common_snapshot: !self.shared.pool.is_distributed() }
+    }
+
+    fn status(&self) -> Status {
+        let state = if self.queue.is_stopping() { StoreState::Stopping } else { self.shared.pool.access().state() };
+        let problem = (state == StoreState::ReadOnly).then(|| READ_ONLY.to_owned());
+        Status {
+            backend: "postgres",
+            state,
+            applied: self.applied_revision(),
+            disk_free_bytes: None,
+            disk_used_bytes: None,
+            cache: None,
+            cluster: None,
+            problem,
+        }
+    }
+
+    async fn probe(&self) -> Result<Duration, StoreError> {
+        let start = Instant::now();
+        let answer = retried!(self.shared, lease => lease.query_one(&lease.statements.clock, &[]));
+        let took = start.elapsed();
+        self.shared.note_writable(&answer?)?;
+        Ok(took)
+    }
+
+    async fn shutdown(&self) -> Result<(), StoreError> {
+        self.sweeper.stop();
+        self.queue.stop().await;
+        Ok(())
+    }
+
+    async fn failed(&self) -> String {
+        // Every request finds out for itself whether the database answers again.
+        std::future::pending().await
+    }
+}

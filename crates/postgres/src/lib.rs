@@ -1,0 +1,15 @@
+//! Stateless nodes over one PostgreSQL (`database/`), and the Redis cache that may wrap them (`redis_cache/`).
+//!
+//! Both implement [`kvstore_storage::Store`], and know nothing of the embedded store, HTTP or settings.
+
+mod boot_instant;
+mod database;
+mod json_mark;
+mod limits;
+mod open;
+mod queued_write;
+mod redis_cache;
+
+pub use database::{DatabaseFacts, DatabaseParts, Distributed, Migrate, Pooling, PoolingError, PostgresConfig};
+pub use open::{distribute_postgres, examine_postgres, examine_redis, migrate_postgres, open_cached, open_postgres, open_postgres_at};
+pub use redis_cache::{CacheConfig, CacheTimes, RedisFacts};

@@ -1,0 +1,70 @@
+//! `Lease`: the fence as this node last saw it, and for how long that counts.
+
+use std::{sync::Arc, time::Duration};
+
+use arc_swap::ArcSwapOption;
+use kvstore_storage::Fence;
+use kvstore_types::{Entry, Timestamp};
+
+use super::{config::CacheTimes, connection::Connection, payload::Payload};
+use crate::{boot_instant::BootInstant, redis_cache::limits::CACHE_ENTRY_SECONDS};
+
+/// What was seen, and when the question was sent: what the fence said then or later.
+#[derive(Debug)]
+pub(super) struct Lease {
+    pub(super) fence: Fence,
+    pub(super) asked: BootInstant,
+}
+
+impl Lease {
+    /// Whether entries of its epoch count on this connection at this moment.
+    pub(super) fn vouches(&self, link: &Connection, times: &CacheTimes, now: BootInstant) -> bool {
+        self.fence.open && self.asked.until(now) <= times.lease && *self.fence.instance == *link.instance
+    }
+
+    /// Whether this payload is the truth at this moment.
+    pub(super) fn counts(&self, payload: &Payload, link: &Connection, times: &CacheTimes, now: BootInstant) -> bool {
+        let ours = payload.store == self.fence.store && payload.epoch == self.fence.epoch;
+        ours && self.vouches(link, times, now) && payload.entry.as_ref().is_none_or(|entry| self.is_alive(entry, times, now))
+    }
+
+    /// For how long Redis may keep what ends at this time. Redis counts it by itself, so an entry that has ended does not come back where
+    /// the backing store's clock is set back.
+    pub(super) fn keeps(&self, ends: Option<Timestamp>, now: BootInstant) -> Duration {
+        let most = Duration::from_secs(CACHE_ENTRY_SECONDS);
+        ends.map_or(most, |at| {
+            let left = at.as_micros().saturating_sub(self.fence.now.as_micros());
+            Duration::from_micros(u64::try_from(left).unwrap_or(0)).saturating_sub(self.asked.until(now)).min(most)
+        })
+    }
+
+    /// Whether an entry has certainly not expired: the backing store's clock was read after the question was sent.
+    fn is_alive(&self, entry: &Entry, times: &CacheTimes, now: BootInstant) -> bool {
+        let passed = (self.asked.until(now) + times.clock_margin).as_micros();
+        let latest = self.fence.now.as_micros().saturating_add(i64::try_from(passed).unwrap_or(i64::MAX));
+        entry.header.is_live(Timestamp::from_micros(latest))
+    }
+}
+
+/// The newest lease.
+#[derive(Debug, Default)]
+pub(super) struct LastLease(ArcSwapOption<Lease>);
+
+impl LastLease {
+    pub(super) fn get(&self) -> Option<Arc<Lease>> {
+        self.0.load_full()
+    }
+
+    /// Takes note of what was seen, unless something later was seen meanwhile.
+    pub(super) fn saw(&self, fence: Fence, asked: BootInstant) {
+        let lease = Arc::new(Lease { fence, asked });
+        self.0.rcu(|last| match last {
+            // Another run of the server counts its epochs anew, or from where it had them.
+            Some(last) if last.fence.server != lease.fence.server && last.asked > asked => Some(Arc::clone(last)),
+            Some(last) if last.fence.server == lease.fence.server && (last.fence.epoch, last.asked) > (lease.fence.epoch, asked) => {
+                Some(Arc::clone(last))
+            }
+            _ => Some(Arc::clone(&lease)),
+        });
+    }
+}

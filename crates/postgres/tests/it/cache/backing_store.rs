@@ -1,0 +1,201 @@
+//! A backing store in memory: the specification, with a fence beside it. Shared by several caches, it is the database of several nodes.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use kvstore_conformance::START;
+use kvstore_embedded::open_memory;
+use kvstore_storage::{
+    Agreement, BackingStore, Capabilities, Checkpoint, Clock, Cover, FIRST_EPOCH, Fence, FenceNode, Held, ManualClock, NodeId, Status,
+    Store, StoreError, Turn,
+};
+use kvstore_types::{Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, WriteBatch};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// The store and its fence.
+pub(crate) struct MemoryBackingStore {
+    pub(crate) clock: Arc<ManualClock>,
+    store: Arc<dyn Store>,
+    fence: Mutex<FenceRecord>,
+    /// Reads of single keys, with their values or without.
+    pub(crate) reads: AtomicUsize,
+    /// While this is true, writes that came in wait before they are applied.
+    pub(crate) writes_wait: watch::Sender<bool>,
+    /// While this is true, reads that have their answer wait before they give it.
+    pub(crate) reads_wait: watch::Sender<bool>,
+}
+
+struct FenceRecord {
+    epoch: u64,
+    open: bool,
+    instance: String,
+    nodes: BTreeMap<NodeId, (u64, Option<Agreement>)>,
+}
+
+impl MemoryBackingStore {
+    pub(crate) fn new() -> Arc<Self> {
+        let clock = Arc::new(ManualClock::at(START));
+        let store = open_memory(clock.clone(), None).expect("a thread for the committer");
+        let fence = FenceRecord { epoch: FIRST_EPOCH, open: false, instance: String::new(), nodes: BTreeMap::new() };
+        Arc::new(Self {
+            clock,
+            store,
+            fence: Mutex::new(fence),
+            reads: AtomicUsize::new(0),
+            writes_wait: watch::Sender::new(false),
+            reads_wait: watch::Sender::new(false),
+        })
+    }
+
+    pub(crate) fn reads(&self) -> usize {
+        self.reads.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn epoch(&self) -> (u64, bool) {
+        let fence = self.fence.lock();
+        (fence.epoch, fence.open)
+    }
+
+    pub(crate) fn nodes(&self) -> usize {
+        self.fence.lock().nodes.len()
+    }
+}
+
+async fn passes(gate: &watch::Sender<bool>) {
+    gate.subscribe().wait_for(|waits| !waits).await.expect("the gate is there");
+}
+
+impl FenceRecord {
+    fn beat(&mut self, node: NodeId, agreed: Option<Agreement>) {
+        let row = self.nodes.entry(node).or_default();
+        *row = (row.0 + 1, agreed);
+    }
+
+    fn take(&mut self, node: NodeId, turn: &Turn) {
+        match turn {
+            Turn::Look => {}
+            Turn::Beat { agreed } => self.beat(node, agreed.clone()),
+            Turn::Close => {
+                self.epoch += 1;
+                self.open = false;
+                self.beat(node, None);
+            }
+            Turn::Open(agreement) => {
+                let all = self.nodes.values().all(|(_, agreed)| agreed.as_ref() == Some(agreement));
+                if !self.open && self.epoch == agreement.epoch && all {
+                    self.epoch += 1;
+                    self.open = true;
+                    self.instance.clone_from(&agreement.instance);
+                }
+            }
+            Turn::Remove { node, beats } => {
+                if self.nodes.get(node).is_some_and(|(seen, _)| seen == beats) {
+                    self.nodes.remove(node);
+                }
+            }
+            Turn::Leave => {
+                self.nodes.remove(&node);
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl BackingStore for MemoryBackingStore {
+    async fn fence(&self, node: NodeId, turn: &Turn) -> Result<Fence, StoreError> {
+        let mut fence = self.fence.lock();
+        fence.take(node, turn);
+        let row = |(node, (beats, agreed)): (&NodeId, &(u64, Option<Agreement>))| FenceNode {
+            node: *node,
+            beats: *beats,
+            agreed: agreed.clone(),
+        };
+        Ok(Fence {
+            store: 7,
+            server: 1,
+            epoch: fence.epoch,
+            open: fence.open,
+            instance: fence.instance.clone(),
+            now: self.clock.now(),
+            nodes: fence.nodes.iter().map(row).collect(),
+        })
+    }
+
+    /// A caller that goes away takes the write along: what becomes of it is never known.
+    async fn write_under(&self, batch: Arc<WriteBatch>, cover: Box<dyn Cover>) -> Result<Outcome, StoreError> {
+        cover.begin();
+        let written = self.write(batch).await;
+        cover.conclude(&written);
+        written
+    }
+
+    async fn restore_under(&self, batch: Arc<RestoreBatch>, cover: Box<dyn Cover>) -> Result<RestoreOutcome, StoreError> {
+        cover.begin();
+        let restored = self.restore(batch).await;
+        cover.conclude(&restored);
+        restored
+    }
+}
+
+#[async_trait]
+impl Store for MemoryBackingStore {
+    async fn read(&self, key: &Key, projection: Projection, consistency: Consistency) -> Result<Option<Entry>, StoreError> {
+        self.reads.fetch_add(1, Ordering::SeqCst);
+        let answer = self.store.read(key, projection, consistency).await;
+        passes(&self.reads_wait).await;
+        answer
+    }
+
+    async fn read_many(&self, keys: &[Key], consistency: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+        self.store.read_many(keys, consistency).await
+    }
+
+    async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError> {
+        self.store.read_range(scan, consistency).await
+    }
+
+    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+        passes(&self.writes_wait).await;
+        self.store.write(batch).await
+    }
+
+    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
+        self.store.checkpoint().await
+    }
+
+    async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        self.store.restore(batch).await
+    }
+
+    fn applied_revision(&self) -> Revision {
+        self.store.applied_revision()
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        self.store.capabilities()
+    }
+
+    fn status(&self) -> Status {
+        self.store.status()
+    }
+
+    async fn probe(&self) -> Result<Duration, StoreError> {
+        self.store.probe().await
+    }
+
+    async fn shutdown(&self) -> Result<(), StoreError> {
+        self.store.shutdown().await
+    }
+
+    async fn failed(&self) -> String {
+        self.store.failed().await
+    }
+}

@@ -1,0 +1,251 @@
+//! The cache before a real PostgreSQL: what only the two together can get wrong.
+
+use std::{process::Command, sync::Arc};
+
+use kvstore_postgres::{CacheConfig, PostgresConfig, open_cached, open_postgres};
+use kvstore_testkit::{Postgres, PostgresOptions, Proxy, Redis};
+use kvstore_types::Outcome;
+use tokio_postgres::{Client, NoTls};
+
+use super::{
+    node::{Node, eventually, item, times},
+    redis::{ask, start},
+};
+use crate::postgres_failures::{cluster, run};
+
+struct Deployment {
+    _postgres: Arc<Postgres>,
+    url: String,
+    redis: Redis,
+}
+
+async fn bed() -> Deployment {
+    let postgres = cluster().await;
+    let url = postgres.database().expect("a database");
+    Deployment { _postgres: postgres, url, redis: start(&[]) }
+}
+
+async fn node(url: &str, redis: &Redis) -> Node {
+    node_by(url, redis.port()).await
+}
+
+/// The same, with Redis behind this port.
+async fn node_by(url: &str, redis: u16) -> Node {
+    let backing_store = open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
+    let config = CacheConfig { times: times(), ..CacheConfig::new(format!("redis://127.0.0.1:{redis}")) };
+    let node = Node { store: open_cached(backing_store, &config).expect("a URL that can be used") };
+    node.becomes("on").await;
+    node
+}
+
+/// A node that has no Redis.
+async fn plain_node(url: &str) -> Node {
+    let backing_store = open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
+    Node { store: open_cached(backing_store, &CacheConfig::none()).expect("no URL") }
+}
+
+/// A cluster of its own, reached through a link that can lead to another one.
+async fn linked() -> (Arc<Postgres>, Proxy, String) {
+    let postgres = Arc::new(blocking(|| Postgres::start(PostgresOptions::default()).expect("a cluster")).await);
+    let link = Proxy::start(postgres.port()).expect("a link");
+    let url = postgres.database().expect("a database").replace(&format!(":{}/", postgres.port()), &format!(":{}/", link.port()));
+    (postgres, link, url)
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.expect("a task")
+}
+
+/// A copy of the files, started as a cluster of its own. The original is restarted.
+async fn copy(postgres: &Arc<Postgres>) -> Postgres {
+    let original = Arc::clone(postgres);
+    blocking(move || original.copy().expect("a copy")).await
+}
+
+/// Writes until the database has taken it: it may have been restarted.
+async fn put(node: &Node, key: &str, value: &str) {
+    eventually("a write is applied", async || matches!(node.write(item(key, value)).await, Ok(Outcome::Applied(_)))).await;
+}
+
+/// Another session of the database.
+async fn session(url: &str) -> Client {
+    let (client, connection) = tokio_postgres::connect(url, NoTls).await.expect("a session");
+    tokio::spawn(connection);
+    client
+}
+
+async fn count(session: &Client, sql: &str) -> i64 {
+    session.query_one(sql, &[]).await.expect("an answer").get(0)
+}
+
+/// Reads until the entry lies in Redis.
+async fn is_cached(node: &Node, redis: &Redis, key: &str) {
+    eventually("the entry is cached", async || {
+        node.value(key).await;
+        ask::<u8>(redis, &["EXISTS", &format!("kv:{key}")]).await == 1
+    })
+    .await;
+}
+
+/// Its key was not cached for ten minutes, on any node, and its node's row stayed at the fence after a stop.
+#[test]
+fn a_put_whose_client_gave_up_leaves_no_mark_and_no_row_behind() {
+    run(async {
+        let Deployment { _postgres, url, redis } = bed().await;
+        let (one, other) = (node(&url, &redis).await, node(&url, &redis).await);
+        one.put("k", "old").await;
+        let (mut holder, watcher) = (session(&url).await, session(&url).await);
+        let held = holder.transaction().await.expect("a transaction");
+        held.execute("SELECT key FROM kv WHERE key = 'k' FOR UPDATE", &[]).await.expect("the row");
+        let writer = tokio::spawn({
+            let one = one.clone();
+            async move { one.write(item("k", "new")).await }
+        });
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        eventually("the write waits for its row", async || count(&watcher, waiting).await > 0).await;
+        writer.abort();
+        assert!(writer.await.expect_err("it was given up").is_cancelled());
+        held.rollback().await.expect("the end of the lock");
+        eventually("its mark is gone", async || ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0).await;
+        is_cached(&other, &redis, "k").await;
+        one.store.shutdown().await.expect("a shutdown");
+        assert_eq!(count(&watcher, "SELECT count(*) FROM kv_fence_nodes").await, 1, "rows at the fence: the other node's");
+    });
+}
+
+/// For up to five minutes, from the cache.
+#[test]
+fn nodes_do_not_answer_with_writes_that_a_failover_lost() {
+    run(async {
+        let ((postgres, link, url), redis) = (linked().await, start(&[]));
+        let (one, other) = (node(&url, &redis).await, node(&url, &redis).await);
+        one.put("k", "kept").await;
+        let standby = copy(&postgres).await;
+        put(&one, "k", "lost").await;
+        is_cached(&other, &redis, "k").await;
+        assert_eq!(other.value("k").await.as_deref(), Some("lost"));
+        link.lead_to(standby.port());
+        for node in [&one, &other] {
+            // What a lease vouched for before it vouches for until it ends.
+            eventually("the lost write is gone", async || node.try_value("k").await == Some(Some("kept".into()))).await;
+        }
+        is_cached(&one, &redis, "k").await;
+        for _ in 0..20 {
+            assert_eq!((one.value("k").await.as_deref(), other.value("k").await.as_deref()), (Some("kept"), Some("kept")));
+        }
+        put(&one, "k", "new").await;
+        assert_eq!(other.value("k").await.as_deref(), Some("new"));
+    });
+}
+
+/// A node that can't reach Redis had closed the fence, which the new primary did not know.
+#[test]
+fn a_closing_that_a_failover_lost_is_made_again() {
+    run(async {
+        let ((postgres, link, url), redis) = (linked().await, start(&[]));
+        let to_redis = Proxy::start(redis.port()).expect("a link");
+        let (one, cut_off) = (node(&url, &redis).await, node_by(&url, to_redis.port()).await);
+        one.put("k", "0").await;
+        let standby = copy(&postgres).await;
+        to_redis.refuse();
+        // Until then its mark for this key may still arrive, which would keep it from being cached.
+        cut_off.becomes("off").await;
+        put(&cut_off, "k", "1").await;
+        one.becomes("closed").await;
+        link.lead_to(standby.port());
+        eventually("the new primary is seen", async || one.try_value("k").await == Some(Some("0".into()))).await;
+        // There the fence is open.
+        one.becomes("on").await;
+        is_cached(&one, &redis, "k").await;
+        for round in 2..10 {
+            let value = round.to_string();
+            put(&cut_off, "k", &value).await;
+            for _ in 0..5 {
+                assert_eq!(one.value("k").await.as_deref(), Some(&*value), "right after the write, and from the cache");
+            }
+        }
+    });
+}
+
+fn succeeds(command: &mut Command) {
+    let output = command.output().expect("it runs");
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// A staging copy of the database answered with production's values, which it found in a Redis that both used.
+#[test]
+fn a_copy_of_the_database_does_not_answer_with_the_values_of_the_original() {
+    run(async {
+        let ((postgres, _link, url), redis) = (linked().await, start(&[]));
+        let original = url.rsplit('/').next().expect("a name").to_owned();
+        let node_before = node(&url, &redis).await;
+        node_before.put("k", "old").await;
+        node_before.store.shutdown().await.expect("a shutdown");
+        drop(node_before);
+        let sessions = format!("SELECT count(*) FROM pg_stat_activity WHERE datname = '{original}'");
+        eventually("its connections are closed", async || postgres.sql("postgres", &sessions).expect("an answer") == "0").await;
+        let (dumped, cloned) = (postgres.database().expect("a database"), postgres.url("cloned"));
+        let dump = tempfile::NamedTempFile::new().expect("a file");
+        succeeds(postgres.tool("pg_dump").expect("pg_dump").arg("-f").arg(dump.path()).arg(&original));
+        succeeds(postgres.tool("psql").expect("psql").args(["-q", "-v", "ON_ERROR_STOP=1", "-f"]).arg(dump.path()).arg(&dumped));
+        postgres.sql("postgres", &format!("CREATE DATABASE cloned TEMPLATE {original}")).expect("a clone");
+        let files = copy(&postgres).await;
+        let production = node(&url, &redis).await;
+        production.put("k", "new").await;
+        for (way, url) in [("a dump", dumped), ("a clone within the server", cloned), ("a copy of the files", files.url(&original))] {
+            is_cached(&production, &redis, "k").await;
+            let staging = node(&url, &redis).await;
+            for _ in 0..20 {
+                assert_eq!(staging.value("k").await.as_deref(), Some("old"), "{way}");
+                assert_eq!(production.value("k").await.as_deref(), Some("new"), "beside {way}");
+            }
+        }
+    });
+}
+
+/// The others answered with what it had replaced, for up to five minutes.
+#[test]
+fn a_node_without_redis_closes_the_cache_of_the_others() {
+    run(async {
+        let Deployment { _postgres, url, redis } = bed().await;
+        let cached = node(&url, &redis).await;
+        for round in 0..2 {
+            put(&cached, "k", "old").await;
+            is_cached(&cached, &redis, "k").await;
+            let plain = plain_node(&url).await;
+            assert!(plain.store.status().cache.is_none(), "it has no cache to tell of");
+            for number in 0..20 {
+                let value = format!("{round}, {number}");
+                put(&plain, "k", &value).await;
+                assert_eq!(cached.value("k").await, Some(value));
+            }
+            cached.becomes("closed").await;
+            plain.store.shutdown().await.expect("a shutdown");
+            cached.becomes("on").await;
+        }
+    });
+}
+
+#[test]
+fn a_cache_stays_closed_beside_a_node_without_redis_that_was_first() {
+    run(async {
+        let Deployment { _postgres, url, redis } = bed().await;
+        let plain = plain_node(&url).await;
+        put(&plain, "k", "old").await;
+        let backing_store = open_postgres(PostgresConfig::from_url(&url).expect("a URL")).await.expect("a store");
+        let config = CacheConfig { times: times(), ..CacheConfig::new(redis.url()) };
+        let cached = Node { store: open_cached(backing_store, &config).expect("a URL that can be used") };
+        cached.becomes("closed").await;
+        let agreed = session(&url).await;
+        eventually("it agrees, and the other does not", async || {
+            count(&agreed, "SELECT count(*) FROM kv_fence_nodes WHERE agreed_epoch IS NOT NULL").await == 1
+        })
+        .await;
+        for number in 0..20 {
+            let value = number.to_string();
+            put(&plain, "k", &value).await;
+            assert_eq!(cached.value("k").await, Some(value));
+        }
+        assert_eq!(cached.state(), "closed");
+    });
+}

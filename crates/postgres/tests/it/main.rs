@@ -1,0 +1,16 @@
+//! The tests over real PostgreSQL and Redis, in one binary: the conformance suite, and failures of both.
+
+mod backends;
+mod cache;
+mod postgres;
+mod postgres_clock;
+mod postgres_failures;
+mod postgres_late;
+mod postgres_limits;
+mod postgres_migrations;
+mod postgres_plans;
+mod postgres_races;
+mod postgres_requests;
+mod postgres_revisions;
+mod postgres_tls;
+mod postgres_upgrade;

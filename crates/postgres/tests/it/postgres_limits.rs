@@ -1,0 +1,167 @@
+//! A database that takes fewer connections than a node would use, that only reads, or that several hosts are named for.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use futures_util::future::join_all;
+use kvstore_postgres::{PostgresConfig, open_postgres};
+use kvstore_storage::{OpenError, StoreError, StoreState};
+use kvstore_testkit::{Postgres, PostgresOptions};
+use kvstore_types::{Item, Mutation, Ttl, WriteBatch};
+use tokio::{net::TcpListener, time::timeout};
+
+use crate::postgres_failures::{DEADLINE, cluster, key, open, put, run, value};
+
+/// Waits until a store is in a state, by the look at the database that a balancer's question makes.
+async fn becomes(store: &dyn kvstore_storage::Store, state: StoreState, limit: Duration) {
+    let waited = timeout(limit, async {
+        while store.probe().await.is_err() || store.status().state != state {
+            kvstore_testkit::pause().await;
+        }
+    });
+    assert!(waited.await.is_ok(), "it is {:?}, and not {state:?}, after {limit:?}", store.status().state);
+}
+
+/// One refused connection took a node out for ten minutes, though those that it had served all requests.
+#[test]
+fn a_burst_beyond_the_connections_of_the_role_waits_for_those_that_are_open() {
+    run(async {
+        let postgres = cluster().await;
+        let url = postgres.database().expect("a database");
+        let name = url.rsplit('/').next().expect("a name");
+        open(&url).await.shutdown().await.expect("tables");
+        let role = format!("few_{name}");
+        let grants = format!(
+            "CREATE ROLE {role} LOGIN CONNECTION LIMIT 4; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}; \
+             GRANT ALL ON ALL SEQUENCES IN SCHEMA public TO {role}"
+        );
+        postgres.sql(name, &grants).expect("a role");
+        let limited = url.replace("postgres@", &format!("{role}@"));
+        let nodes = [open(&limited).await, open(&limited).await];
+        let begun = Instant::now();
+        let mut requests = 0;
+        while begun.elapsed() < Duration::from_secs(2) {
+            let burst = (0..200).map(|number| {
+                let node = Arc::clone(&nodes[number % 2]);
+                async move {
+                    let name = format!("k{number}");
+                    node.write(put(&name, "1")).await.map(drop)?;
+                    node.probe().await?;
+                    value(&*node, &name).await.map(drop)
+                }
+            });
+            for answer in join_all(burst).await {
+                answer.expect("a node that has a connection serves");
+                requests += 1;
+            }
+        }
+        assert!(requests > 0);
+        let log = std::fs::read_to_string(postgres.log()).expect("the database's log");
+        assert!(log.contains(&format!("too many connections for role \"{role}\"")), "no connection was refused");
+        for node in &nodes {
+            becomes(&**node, StoreState::Ready, Duration::from_secs(5)).await;
+        }
+    });
+}
+
+#[test]
+fn a_read_only_primary_serves_reads_and_refuses_writes_as_not_applied() {
+    run(async {
+        let started = tokio::task::spawn_blocking(|| Postgres::start(PostgresOptions::default()));
+        let postgres = started.await.expect("a task").expect("a cluster");
+        let url = postgres.database().expect("a database");
+        let store = open(&url).await;
+        store.write(put("k", "v")).await.expect("an answer");
+        let mutation = Mutation::Put { value: "short".into(), ttl: Some(Ttl::from_seconds(1).expect("a time to live")) };
+        store.write(Arc::new(WriteBatch::one(Item { key: key("brief"), mutation, condition: None }, None))).await.expect("an answer");
+        let set = |value: &str| {
+            postgres.sql("postgres", &format!("ALTER SYSTEM SET default_transaction_read_only = {value}")).expect("a setting");
+            postgres.sql("postgres", "SELECT pg_reload_conf()").expect("an answer");
+        };
+        set("on");
+        becomes(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
+        assert!(store.status().problem.is_some_and(|problem| problem.contains("default_transaction_read_only")));
+        for store in [store, open(&url).await] {
+            assert_eq!(value(&*store, "k").await.expect("a read").as_deref(), Some("v"));
+            let expired = timeout(DEADLINE, async {
+                while value(&*store, "brief").await.expect("a read of what expires").is_some() {
+                    kvstore_testkit::pause().await;
+                }
+            });
+            expired.await.expect("it expires");
+            let refused = store.write(put("k", "w")).await.expect_err("a refusal");
+            assert!(matches!(refused, StoreError::ReadOnly) && refused.is_not_applied(), "{refused}");
+            becomes(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
+            set("off");
+            becomes(&*store, StoreState::Ready, Duration::from_secs(10)).await;
+            store.write(put("k", "v")).await.expect("writes are taken again");
+            set("on");
+        }
+    });
+}
+
+/// A server that takes connections and says nothing, and how many it took.
+async fn mute() -> (u16, Arc<AtomicUsize>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let (port, taken) = (listener.local_addr().expect("an address").port(), Arc::new(AtomicUsize::new(0)));
+    let count = Arc::clone(&taken);
+    tokio::spawn(async move {
+        let mut kept = Vec::new();
+        while let Ok(accepted) = listener.accept().await {
+            kept.push(accepted);
+            count.fetch_add(1, Ordering::SeqCst);
+        }
+    });
+    (port, taken)
+}
+
+#[test]
+fn a_host_that_hangs_does_not_hide_the_next() {
+    run(async {
+        let postgres = cluster().await;
+        let url = postgres.database().expect("a database");
+        let name = url.rsplit('/').next().expect("a name");
+        let (hung, taken) = mute().await;
+        let hosts = format!("postgres://postgres@127.0.0.1:{hung},127.0.0.1:{}/{name}?connect_timeout=1", postgres.port());
+        let store = open(&hosts).await;
+        store.write(put("k", "v")).await.expect("an answer");
+        assert_eq!(taken.load(Ordering::SeqCst), 1, "the host that answered is asked first from then on");
+        let answers = join_all((0..8).map(|_| store.probe())).await;
+        assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+        assert_eq!(taken.load(Ordering::SeqCst), 1, "new connections begin with it too");
+    });
+}
+
+#[test]
+fn a_database_of_another_encoding_is_refused_and_what_its_defaults_say_is_not_kept() {
+    run(async {
+        let postgres = cluster().await;
+        let make = "CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0";
+        postgres.sql("postgres", make).expect("a database");
+        let refused = open_postgres(PostgresConfig::from_url(&postgres.url("latin")).expect("a URL")).await.err();
+        assert!(matches!(&refused, Some(OpenError::Database(reason)) if reason.contains("LATIN1")), "{refused:?}");
+
+        let url = postgres.database().expect("a database");
+        let name = url.rsplit('/').next().expect("a name");
+        for setting in ["default_transaction_isolation = serializable", "client_min_messages = error"] {
+            postgres.sql("postgres", &format!("ALTER DATABASE {name} SET {setting}")).expect("a setting");
+        }
+        let store = open(&url).await;
+        // As many as meet each other: reads of serializable transactions fail now and then.
+        let mixed = (0..400).map(|number| {
+            let store = &store;
+            async move {
+                let name = format!("k{}", number % 7);
+                if number % 2 == 0 { store.write(put(&name, "1")).await.map(drop) } else { value(&**store, &name).await.map(drop) }
+            }
+        });
+        for answer in join_all(mixed).await {
+            answer.expect("an answer");
+        }
+    });
+}

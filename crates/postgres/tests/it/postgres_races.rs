@@ -1,0 +1,243 @@
+//! Races with other sessions of the database, which the tests decide: a row that is always changed in time, one that is held, and one that
+//! changes between two statements of a page.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU8, Ordering},
+};
+
+use bytes::Bytes;
+use kvstore_conformance::START;
+use kvstore_postgres::{Pooling, PostgresConfig, open_postgres_at};
+use kvstore_storage::{ManualClock, StoreError};
+use kvstore_testkit::Postgres;
+use kvstore_types::{Consistency, Item, KeyRange, Mutation, Outcome, Projection, RangeQuery, Ttl, WriteBatch};
+use tokio::time::timeout;
+use tokio_postgres::NoTls;
+
+use crate::{
+    postgres::{LOOK_DISTRIBUTED, pooler},
+    postgres_failures::{DEADLINE, FORWARD, HELD, HOLD, MARK, cluster, key, open, proxy, put, run, value},
+};
+
+/// A database of its own on the shared cluster: its URL and its name.
+async fn database() -> (Arc<Postgres>, String, String) {
+    let postgres = cluster().await;
+    let url = postgres.database().expect("a database");
+    let name = url.rsplit('/').next().expect("a name").to_owned();
+    (postgres, url, name)
+}
+
+/// Until a session of this database waits for a row that another one holds.
+async fn until_one_waits(postgres: &Postgres, database: &str) {
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+    let waits = async {
+        while postgres.sql(database, waiting).expect("an answer") == "0" {
+            kvstore_testkit::pause().await;
+        }
+    };
+    timeout(DEADLINE, waits).await.expect("a session waits for a row");
+}
+
+/// Another session changes each row that is about to be written, right before, unless somebody holds it.
+fn racer(postgres: &Postgres, database: &str) -> String {
+    let place = format!("host=127.0.0.1 port={} user=postgres dbname={database}", postgres.port());
+    format!(
+        "CREATE EXTENSION dblink; CREATE SEQUENCE won; CREATE SEQUENCE kept_out; \
+         CREATE FUNCTION race() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+         IF dblink_exec('{place}', format('SET lock_timeout = 20; UPDATE kv SET revision = nextval(''kv_revision'') WHERE key = %L', NEW.key), \
+         false) = 'ERROR' THEN PERFORM nextval('kept_out'); ELSE PERFORM nextval('won'); END IF; RETURN NEW; END $$; \
+         CREATE TRIGGER race BEFORE INSERT ON kv FOR EACH ROW EXECUTE FUNCTION race()"
+    )
+}
+
+#[test]
+fn a_write_that_always_comes_too_late_holds_its_row() {
+    run(async {
+        let (postgres, url, name) = database().await;
+        let store = open(&url).await;
+        store.write(put("hot", "1")).await.expect("an answer");
+        postgres.sql(&name, &racer(&postgres, &name)).expect("a racer");
+        let outcome = store.write(put("hot", "2")).await;
+        assert!(matches!(outcome, Ok(Outcome::Applied(_))), "{outcome:?}");
+        assert_eq!(value(&*store, "hot").await.expect("a read").as_deref(), Some("2"));
+        let races = "SELECT (SELECT last_value FROM won) || ' ' || (SELECT last_value || ' ' || is_called FROM kept_out)";
+        assert_eq!(postgres.sql(&name, races).expect("an answer"), "3 1 true", "races that the other session won, and did not");
+    });
+}
+
+#[test]
+fn a_held_row_keeps_a_read_through_a_pooler_no_longer_than_its_limit() {
+    run(async {
+        let (_postgres, url, name) = database().await;
+        let pooler = tokio::task::spawn_blocking(pooler).await.expect("a task").expect("a pooler");
+        let mut config = PostgresConfig::from_url(&pooler.url(&name)).expect("a URL");
+        (config.pooling, config.reclaim_every) = (Pooling::Transaction, None);
+        let clock = Arc::new(ManualClock::at(START));
+        let store = open_postgres_at(config, clock.clone()).await.expect("a store");
+        let ttl = Ttl::from_seconds(1).ok();
+        let item = Item { key: key("due"), mutation: Mutation::Put { value: "1".into(), ttl }, condition: None };
+        store.write(Arc::new(WriteBatch::one(item, None))).await.expect("an answer");
+        clock.set(START.plus_seconds(2));
+        let (holder, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
+        tokio::spawn(connection);
+        holder.batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due' FOR UPDATE").await.expect("a held row");
+        // Whoever just cancels it after the longest wait says that the database did not answer.
+        let error = value(&*store, "due").await.expect_err("the row is held");
+        assert!(matches!(error, StoreError::Overloaded(_)), "a read of a held row got {error}");
+        let error = store.read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable).await.expect_err("the row is held");
+        assert!(matches!(error, StoreError::Overloaded(_)), "a page with a held row got {error}");
+        holder.batch_execute("ROLLBACK").await.expect("an end");
+        assert_eq!(value(&*store, "due").await.expect("a read"), None);
+    });
+}
+
+/// A sweeper locks what is due in all shards, and so does a page that asks whether anybody holds it still. Who met it halfway got 503.
+#[test]
+fn a_page_without_a_common_snapshot_is_read_again_where_it_met_a_sweeper() {
+    run(async {
+        let (postgres, url, name) = database().await;
+        drop(open(&url).await);
+        postgres.sql(&name, LOOK_DISTRIBUTED).expect("what tells of a distributed table");
+        let clock = Arc::new(ManualClock::at(START));
+        let mut config = PostgresConfig::from_url(&url).expect("a URL");
+        config.reclaim_every = None;
+        let store = open_postgres_at(config, clock.clone()).await.expect("a store");
+        let item = |number| {
+            let ttl = Ttl::from_seconds(1).ok();
+            Item { key: key(&format!("due-{number:02}")), mutation: Mutation::Put { value: "1".into(), ttl }, condition: None }
+        };
+        store.write(Arc::new(WriteBatch::new((0..20).map(item).collect(), None).expect("a batch"))).await.expect("an answer");
+        clock.set(START.plus_seconds(2));
+        let (sweeper, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
+        tokio::spawn(connection);
+        sweeper.batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due-19' FOR UPDATE").await.expect("a held row");
+        let reading = tokio::spawn({
+            let store = Arc::clone(&store);
+            async move { store.read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable).await }
+        });
+        until_one_waits(&postgres, &name).await;
+        // One of both is told of a deadlock.
+        let _ = sweeper.batch_execute("SELECT 1 FROM kv ORDER BY key FOR UPDATE").await;
+        sweeper.batch_execute("ROLLBACK").await.expect("an end");
+        let page = reading.await.expect("a task").expect("a page").value;
+        assert!(page.entries.is_empty() && page.next.is_none(), "{page:?}");
+    });
+}
+
+/// The values of such a page are read by a statement of its own, and without a common snapshot a row may be another one by then.
+#[test]
+fn a_page_without_a_common_snapshot_reads_what_changed_anew() {
+    run(async {
+        let (postgres, url, name) = database().await;
+        let direct = open(&url).await;
+        // So large that they do not come with their headers.
+        let large = |letter: &str| letter.repeat(100_000);
+        for name in ["first", MARK, "gone", "last"] {
+            direct.write(put(name, &large("a"))).await.expect("an answer");
+        }
+        postgres.sql(&name, LOOK_DISTRIBUTED).expect("what tells of a distributed table");
+        let mode = Arc::new(AtomicU8::new(FORWARD));
+        let port = proxy(postgres.port(), Arc::clone(&mode)).await;
+        let proxied = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;
+        assert!(!proxied.capabilities().common_snapshot, "the table looks distributed");
+        mode.store(HOLD, Ordering::SeqCst);
+        let scanning = tokio::spawn({
+            let proxied = Arc::clone(&proxied);
+            async move { proxied.read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable).await }
+        });
+        let is_held = async {
+            while mode.load(Ordering::SeqCst) != HELD {
+                kvstore_testkit::pause().await;
+            }
+        };
+        timeout(DEADLINE, is_held).await.expect("the values are asked for");
+        direct.write(put(MARK, &large("b"))).await.expect("an answer");
+        let delete = Item { key: key("gone"), mutation: Mutation::Delete, condition: None };
+        direct.write(Arc::new(WriteBatch::one(delete, None))).await.expect("an answer");
+        mode.store(FORWARD, Ordering::SeqCst);
+        let page = scanning.await.expect("a task").expect("a page").value;
+        // A page that was held for longer than a scan may take ends early and says where to go on.
+        let (mut entries, mut next) = (page.entries, page.next);
+        while let Some(after) = next {
+            let rest = RangeQuery { after: Some(after), ..RangeQuery::of(KeyRange::all()) };
+            let page = proxied.read_range(&rest, Consistency::Linearizable).await.expect("a page").value;
+            entries.extend(page.entries);
+            next = page.next;
+        }
+        let found: Vec<_> = entries.iter().map(|entry| (entry.key.as_str(), entry.header.version, entry.value.clone())).collect();
+        let (a, b) = (Some(Bytes::from(large("a"))), Some(Bytes::from(large("b"))));
+        let expected = [(MARK, 2, b), ("first", 1, a.clone()), ("last", 1, a)];
+        assert!(found == expected, "versions {:?}", found.iter().map(|(name, version, _)| (name, version)).collect::<Vec<_>>());
+        let again = direct.read(&key(MARK), Projection::Full, Consistency::Linearizable).await.expect("a read");
+        assert_eq!(entries.first(), again.as_ref(), "the entry that changed is whole");
+    });
+}
+
+/// Where entries that have just expired are written all the time, reading the whole page again may never end.
+#[test]
+fn a_page_ends_before_an_expired_key_that_was_written_meanwhile() {
+    run(async {
+        let (postgres, url, name) = database().await;
+        let clock = Arc::new(ManualClock::at(START));
+        let mut config = PostgresConfig::from_url(&url).expect("a URL");
+        config.reclaim_every = None;
+        let store = open_postgres_at(config, clock.clone()).await.expect("a store");
+        let item = |(name, ttl)| Item { key: key(name), mutation: Mutation::Put { value: "1".into(), ttl }, condition: None };
+        let ttl = Ttl::from_seconds(1).ok();
+        let items = [("a", None), ("b", ttl), ("c", ttl), ("d", None), ("e", ttl), ("f", None)].map(item).to_vec();
+        store.write(Arc::new(WriteBatch::new(items, None).expect("a batch"))).await.expect("an answer");
+        clock.set(START.plus_seconds(2));
+        let (writer, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
+        tokio::spawn(connection);
+        for (reverse, changed, held, next) in [(false, "c", vec!["a"], "b"), (true, "e", vec!["f"], "f"), (false, "e", vec!["a", "d"], "d")]
+        {
+            let write = format!("BEGIN; UPDATE kv SET revision = nextval('kv_revision') WHERE key = '{changed}'");
+            writer.batch_execute(&write).await.expect("a held row");
+            let reading = tokio::spawn({
+                let store = Arc::clone(&store);
+                async move { store.read_range(&RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) }, Consistency::Linearizable).await }
+            });
+            until_one_waits(&postgres, &name).await;
+            writer.batch_execute("COMMIT").await.expect("an end");
+            let page = reading.await.expect("a task").expect("a page").value;
+            assert_eq!(page.entries.iter().map(|entry| entry.key.as_str()).collect::<Vec<_>>(), held, "before {changed}");
+            assert_eq!(page.next.as_ref().map(|key| key.as_str()), Some(next), "before {changed}");
+        }
+    });
+}
+
+/// A writer may hold its row for as long as it waits for a standby. What lies far before it can be read.
+#[test]
+fn a_page_ends_before_expired_keys_of_which_one_is_held() {
+    run(async {
+        let (_postgres, url, _name) = database().await;
+        let clock = Arc::new(ManualClock::at(START));
+        let mut config = PostgresConfig::from_url(&url).expect("a URL");
+        config.reclaim_every = None;
+        let store = open_postgres_at(config, clock.clone()).await.expect("a store");
+        for thousand in 0..3 {
+            let ttl = Ttl::from_seconds(1).ok();
+            let item = |number| {
+                let mutation = Mutation::Put { value: "1".into(), ttl };
+                Item { key: key(&format!("due-{thousand}{number:03}")), mutation, condition: None }
+            };
+            store.write(Arc::new(WriteBatch::new((0..1_000).map(item).collect(), None).expect("a batch"))).await.expect("an answer");
+        }
+        store.write(put("zone", "1")).await.expect("an answer");
+        clock.set(START.plus_seconds(2));
+        let (holder, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
+        tokio::spawn(connection);
+        holder.batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due-2500' FOR UPDATE").await.expect("a held row");
+        let page = |reverse| {
+            let scan = RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) };
+            let store = Arc::clone(&store);
+            async move { store.read_range(&scan, Consistency::Linearizable).await }
+        };
+        let before = page(false).await.expect("a page").value;
+        assert!(before.entries.is_empty(), "{before:?}");
+        assert_eq!(before.next.as_ref().map(|key| key.as_str()), Some("due-1999"), "the last that was confirmed");
+        let error = page(true).await.expect_err("it is among the first that must be confirmed");
+        assert!(matches!(error, StoreError::Overloaded(_)), "{error}");
+    });
+}

@@ -1,0 +1,127 @@
+//! Revisions where the sequence that they come from lags behind the entries, or behind what clients were told.
+
+use std::{collections::HashSet, process::Command, sync::Arc};
+
+use kvstore_postgres::{Pooling, PostgresConfig, open_postgres};
+use kvstore_storage::Store;
+use kvstore_testkit::{Postgres, PostgresOptions};
+use kvstore_types::Outcome;
+use tokio::{task::spawn_blocking, time::timeout};
+
+use crate::{
+    postgres::pooler,
+    postgres_failures::{DEADLINE, cluster, open, put, run},
+};
+
+fn name_of(url: &str) -> &str {
+    url.rsplit('/').next().expect("a name")
+}
+
+/// Writes a key and gives the revision; 0 where it was not applied.
+async fn write(store: &dyn Store, name: &str) -> u64 {
+    let outcome = store.write(put(name, "value")).await.expect("an answer");
+    if let Outcome::Applied(applied) = outcome { applied.revision.0 } else { 0 }
+}
+
+/// Each write of a key that was there got 503.
+#[test]
+fn a_sequence_that_lags_behind_the_entries_refuses_no_write_and_gives_no_revision_twice() {
+    run(async {
+        let postgres = cluster().await;
+        let url = postgres.database().expect("a database");
+        let pooler = spawn_blocking(pooler).await.expect("a task").expect("a pooler");
+        let mut pooled = PostgresConfig::from_url(&pooler.url(name_of(&url))).expect("a URL");
+        pooled.pooling = Pooling::Transaction;
+        let nodes = [open(&url).await, open(&url).await, open_postgres(pooled).await.expect("a store")];
+        let keys: Vec<_> = (0..30).map(|number| format!("key-{number}")).collect();
+        for name in &keys {
+            write(&*nodes[0], name).await;
+        }
+        // As logical replication leaves it: entries of different ages, and a sequence that nobody used.
+        let lag = "UPDATE kv SET revision = revision * 1000000; ALTER SEQUENCE kv_revision RESTART";
+        postgres.sql(name_of(&url), lag).expect("a lagging sequence");
+        let writes = keys.iter().flat_map(|name| nodes.iter().map(move |node| write(&**node, name)));
+        let revisions = futures_util::future::join_all(writes).await;
+        assert!(revisions.iter().all(|revision| *revision > 1_000_000), "{revisions:?}");
+        assert_eq!(revisions.iter().collect::<HashSet<_>>().len(), revisions.len(), "a revision was given twice: {revisions:?}");
+    });
+}
+
+/// Keys that were deleted before the copy would have got revisions that they had had.
+#[test]
+fn revisions_go_on_after_entries_that_were_copied_without_the_other_tables() {
+    run(async {
+        let postgres = cluster().await;
+        let url = postgres.database().expect("a database");
+        let before = write(&*open(&url).await, "k").await;
+        // As `pg_dump -t kv` leaves it, or COPY into new tables.
+        postgres.sql(name_of(&url), "DELETE FROM kv_meta; ALTER SEQUENCE kv_revision RESTART").expect("the entries alone");
+        let after = write(&*open(&url).await, "another").await;
+        assert!(after > before, "{after} after {before}");
+    });
+}
+
+#[test]
+fn a_new_database_begins_with_revision_1_and_further_nodes_leave_out_none() {
+    run(async {
+        let url = cluster().await.database().expect("a database");
+        for expected in 1..4 {
+            let node = open(&url).await;
+            assert_eq!(write(&*node, "k").await, expected);
+        }
+    });
+}
+
+fn succeeds(command: &mut Command) {
+    let output = command.output().expect("it runs");
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn restore(postgres: &Postgres, dump: &std::path::Path, database: &str) {
+    succeeds(postgres.tool("psql").expect("psql").args(["-q", "-v", "ON_ERROR_STOP=1", "-d", database, "-f"]).arg(dump));
+}
+
+/// The next write got the ETag of one that was lost, and `If-Match` with the old one overwrote it.
+#[test]
+fn no_revision_is_given_again_after_a_restore() {
+    run(async {
+        let postgres = cluster().await;
+        let (url, other) = (postgres.database().expect("a database"), postgres.database().expect("another"));
+        let node = open(&url).await;
+        write(&*node, "k").await;
+        let dump = tempfile::NamedTempFile::new().expect("a file");
+        succeeds(postgres.tool("pg_dump").expect("pg_dump").args(["--clean", "--if-exists", "-f"]).arg(dump.path()).arg(name_of(&url)));
+        let lost = write(&*node, "k").await;
+        restore(&postgres, dump.path(), name_of(&other));
+        let elsewhere = write(&*open(&other).await, "k").await;
+        assert!(elsewhere > lost, "{elsewhere} in another database, after {lost}");
+        // The node runs on meanwhile: what it knows of the tables is of those before.
+        restore(&postgres, dump.path(), name_of(&url));
+        let in_place = async {
+            loop {
+                if let Ok(Outcome::Applied(applied)) = node.write(put("k", "value")).await {
+                    return applied.revision.0;
+                }
+                kvstore_testkit::pause().await;
+            }
+        };
+        let in_place = timeout(DEADLINE, in_place).await.expect("writes come back");
+        assert!(in_place > lost, "{in_place} in the same database, after {lost}");
+    });
+}
+
+/// A snapshot of a disk, and a standby that had not got the last writes, look like this.
+#[test]
+fn no_revision_is_given_again_by_a_server_that_takes_over_without_the_last_writes() {
+    run(async {
+        let postgres = spawn_blocking(|| Arc::new(Postgres::start(PostgresOptions::default()).expect("a cluster"))).await.expect("a task");
+        let url = postgres.database().expect("a database");
+        write(&*open(&url).await, "k").await;
+        let original = Arc::clone(&postgres);
+        let copy = spawn_blocking(move || original.copy().expect("a copy")).await.expect("a task");
+        let lost = write(&*open(&url).await, "k").await;
+        let after = write(&*open(&copy.url(name_of(&url))).await, "k").await;
+        // The original was restarted too, so it had left out revisions itself.
+        assert!(lost > 1_000_000 && after > lost, "{after} after {lost}");
+    });
+}

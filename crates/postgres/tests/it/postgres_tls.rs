@@ -1,0 +1,115 @@
+//! TLS to PostgreSQL with certificates as its manual makes them, and with channel binding.
+
+use std::{fs, process::Command};
+
+use kvstore_postgres::{PostgresConfig, migrate_postgres};
+use kvstore_testkit::{Authority, Issued, Postgres, PostgresOptions};
+
+use crate::postgres_failures::run;
+
+async fn cluster(certificate: Issued, settings: &[(&str, &str)]) -> Postgres {
+    let settings = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let options = PostgresOptions { certificate: Some(certificate), settings, ..PostgresOptions::default() };
+    tokio::task::spawn_blocking(|| Postgres::start(options)).await.expect("a task").expect("a cluster")
+}
+
+/// Connects and makes the tables.
+async fn migrate(url: &str) -> Result<usize, String> {
+    let config = PostgresConfig::from_url(url).map_err(|error| error.to_string())?;
+    migrate_postgres(config).await.map_err(|error| error.to_string())
+}
+
+fn openssl(arguments: &[&str]) {
+    let output = Command::new("openssl").args(arguments).output().expect("openssl is installed");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// The recipe of PostgreSQL's manual, which gives a certificate of X.509 version 1.
+fn of_the_manual() -> Issued {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let (request, key, certificate) = (path("server.csr"), path("server.key"), path("server.crt"));
+    openssl(&["req", "-new", "-nodes", "-text", "-out", &request, "-keyout", &key, "-subj", "/CN=localhost"]);
+    openssl(&["x509", "-req", "-in", &request, "-days", "30", "-signkey", &key, "-out", &certificate]);
+    let read = |path: &str| fs::read_to_string(path).expect("a file");
+    Issued { certificate: read(&certificate), key: read(&key) }
+}
+
+#[test]
+fn a_url_that_requires_channel_binding_connects() {
+    run(async {
+        let authority = Authority::new().expect("an authority");
+        let postgres = cluster(authority.issue(&["localhost"]).expect("a certificate"), &[]).await;
+        postgres.sql("postgres", "CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'secret'").expect("a role");
+        let url = |query: &str| format!("postgres://guarded:secret@localhost:{}/postgres?{query}", postgres.port());
+        migrate(&url("sslmode=require&channel_binding=require")).await.expect("a connection");
+        let refused = migrate(&url("sslmode=disable&channel_binding=require")).await.expect_err("there is nothing to bind to");
+        assert!(refused.contains("channel binding"), "{refused}");
+    });
+}
+
+/// Without an `sslmode` such a server was spoken to in plain text, and no word told of it.
+#[test]
+fn modes_that_check_no_certificate_take_one_of_version_1() {
+    run(async {
+        let issued = of_the_manual();
+        for newest in ["TLSv1.2", "TLSv1.3"] {
+            let postgres = cluster(issued.clone(), &[("ssl_max_protocol_version", newest)]).await;
+            // Plain text has no rule, so what connects has TLS.
+            let rules = "local all all trust\nhostssl all guarded 127.0.0.1/32 scram-sha-256\nhostssl all all 127.0.0.1/32 trust\n";
+            fs::write(postgres.socket_dir().join("data/pg_hba.conf"), rules).expect("the rules");
+            postgres.sql("postgres", "CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'secret'").expect("a role");
+            postgres.sql("postgres", "SELECT pg_reload_conf()").expect("an answer");
+            let url = |query: &str| format!("postgres://postgres@localhost:{}/postgres?{query}", postgres.port());
+            while migrate(&url("sslmode=disable")).await.is_ok() {
+                kvstore_testkit::pause().await;
+            }
+            for query in ["sslmode=require", "sslmode=prefer", "sslmode=allow", "ssl=true", ""] {
+                migrate(&url(query)).await.unwrap_or_else(|error| panic!("{newest} {query:?}: {error}"));
+            }
+            let bound = url("sslmode=require&channel_binding=require").replace("postgres@", "guarded:secret@");
+            migrate(&bound).await.expect("its key is checked");
+            let file = tempfile::NamedTempFile::new().expect("a file");
+            fs::write(file.path(), &issued.certificate).expect("a file");
+            let refused = migrate(&url(&format!("sslmode=verify-ca&sslrootcert={}", file.path().display()))).await.expect_err("a refusal");
+            assert!(refused.contains("X.509 version 1"), "{refused}");
+        }
+    });
+}
+
+#[test]
+fn a_certificate_without_names_is_told_from_one_for_another_name() {
+    run(async {
+        let authority = Authority::new().expect("an authority");
+        let postgres = cluster(authority.issue(&[]).expect("a certificate"), &[]).await;
+        let url = format!("postgres://postgres@localhost:{}/postgres?sslrootcert={}", postgres.port(), authority.file().display());
+        let refused = migrate(&url).await.expect_err("a refusal");
+        assert!(refused.contains("no subjectAltName"), "{refused}");
+    });
+}
+
+/// docs/postgres.md gives the recipe. What `openssl req -x509` makes by itself is an authority's certificate.
+#[test]
+fn a_certificate_that_is_its_own_authority_is_taken_where_it_does_not_say_so() {
+    run(async {
+        let page = include_str!("../../../../docs/postgres.md");
+        let recipe = page.split('`').find(|part| part.starts_with("openssl req -x509 -newkey")).expect("the recipe");
+        for (recipe, is_taken) in [(recipe.to_owned(), true), (recipe.replace(" -addext basicConstraints=critical,CA:FALSE", ""), false)] {
+            let folder = tempfile::tempdir().expect("a folder");
+            let path = |name: &str| folder.path().join(name).display().to_string();
+            let (key, certificate) = (path("server.key"), path("server.crt"));
+            let recipe = recipe.replace("server.key", &key).replace("server.crt", &certificate).replace("db.example", "localhost");
+            openssl(&recipe.split(' ').skip(1).collect::<Vec<_>>());
+            let read = |path: &str| fs::read_to_string(path).expect("a file");
+            let postgres = cluster(Issued { certificate: read(&certificate), key: read(&key) }, &[]).await;
+            let url = format!("postgres://postgres@localhost:{}/postgres?sslrootcert={certificate}", postgres.port());
+            let connected = migrate(&url).await;
+            if is_taken {
+                connected.expect("the recipe's certificate is taken");
+            } else {
+                let refused = connected.expect_err("a refusal");
+                assert!(refused.contains("CA:TRUE") && refused.contains("CA:FALSE"), "{refused}");
+            }
+        }
+    });
+}
