@@ -6,9 +6,6 @@ use crate::{
     UnfitItem, Value, WriteBatch,
 };
 
-/// The version of these rules. A log entry carries the rules it was proposed under; a node that does not know them stops.
-pub const RULES: u8 = 1;
-
 /// A change to one key, to be made as part of an applied batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change<'a> {

@@ -28,7 +28,7 @@ mod value;
 pub use batch::{BatchError, Condition, Item, Mutation, WriteBatch};
 pub use encoding::DecodeError;
 pub use entry::{Consistency, Entry, Header, Projection, Revision};
-pub use evaluate::{Change, Evaluation, RULES, evaluate, next_stamp};
+pub use evaluate::{Change, Evaluation, evaluate, next_stamp};
 pub use feed::{ChangeEvent, ChangesCursor, FeedCursor, FeedCursorError, FeedPage, FeedQuery, KnownKeys};
 pub use idempotency::{IdempotencyRecord, RecordedItem};
 pub use idempotency_key::{IdempotencyKey, IdempotencyKeyError, RequestHash};
