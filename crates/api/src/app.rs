@@ -17,7 +17,7 @@ use axum::extract::Request;
 use futures_util::FutureExt;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body::Body as _;
-use kvstore_service::{Budget, Caller, Service};
+use kvstore_service::{Budget, Caller, Reason, Service};
 use kvstore_types::limits::HEADERS_MAX;
 use tower::{Layer, ServiceExt};
 use tower_http::cors::CorsLayer;
@@ -187,7 +187,7 @@ async fn guarded(api: &Shared, exchange: &Exchange, route: Result<Operation, NoR
         .close());
     }
     if request.extensions().get::<ProbesOnly>().is_some() && !route.as_ref().is_ok_and(|operation| operation.is_probe()) {
-        return Err(Problem::overloaded("Requests are under way on all connections; try again later.").close());
+        return Err(Problem::from(Reason::TooManyConnections).close());
     }
     if request.headers().len() > HEADERS_MAX {
         let detail = format!("The request has {} header fields; the limit is {HEADERS_MAX}.", request.headers().len());
@@ -217,7 +217,7 @@ async fn guarded(api: &Shared, exchange: &Exchange, route: Result<Operation, NoR
         }
     })?;
     let admitted = operation.can_be_shed().then(|| api.service.admission().admit()).transpose();
-    let _admitted = admitted.inspect_err(|_| api.metrics.shed.increment(1)).map_err(|error| Problem::from(error).close())?;
+    let _admitted = admitted.map_err(|error| Problem::from(error).close())?;
     views::call(&api.of(&caller), operation, request).await
 }
 
@@ -247,9 +247,7 @@ impl Drop for Counted<'_> {
 fn refuse(problem: Problem, operation: Operation, sent_id: Option<HeaderValue>) -> Response {
     let id = sent_id.unwrap_or_else(request_id::new);
     let shown = id.to_str().unwrap_or_default();
-    if let Some(cause) = problem.logged_cause() {
-        tracing::error!(request_id = shown, operation = operation.name(), status = problem.status().as_u16(), cause, "a request failed");
-    }
+    problem.log(shown, operation.name());
     let mut response = problem.into_answer(shown, operation.is_write());
     response.headers_mut().insert(X_REQUEST_ID, id);
     response

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use http::{HeaderValue, Method, Uri, header};
-use kvstore_service::{Caller, Unauthenticated};
+use kvstore_service::{Caller, Reason, Unauthenticated};
 
 use crate::{
     problem::{Kind, Problem},
@@ -56,7 +56,7 @@ fn signed(uri: &Uri) -> Option<(&str, &str)> {
 
 fn unauthorized(why: Unauthenticated) -> Problem {
     if why == Unauthenticated::Unread {
-        return Problem::new(Kind::Unavailable, "The tokens of the store can't be read now; try again later.").retry_later();
+        return Reason::TokensUnreadable.into();
     }
     let detail = match why {
         Unauthenticated::NoToken => "Send a token as \"Authorization: Bearer <token>\".",

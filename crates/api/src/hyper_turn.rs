@@ -18,14 +18,14 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use kvstore_net::{Closing, End, GuardedIo, Place, Serves, Watch};
+use kvstore_service::Reason;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{
     app::App,
     cluster_link::Link,
     marks::{Endless, ProbesOnly},
-    problem::Kind,
-    refusals::TOO_MANY,
+    problem::{Kind, Problem},
     response::Response,
     watched_bodies::{Answering, Receiving},
 };
@@ -50,7 +50,7 @@ pub(crate) enum Turn<I> {
     /// It is closed, though the client may be sending still.
     Lingers(I),
     /// It is closed without an answer: this is why.
-    Refused(I, Kind, &'static str),
+    Refused(I, Problem),
 }
 
 impl HyperTurn<'_> {
@@ -114,13 +114,11 @@ impl HyperTurn<'_> {
             End::Protocol(Ok(_)) if let Some(link) = link.get() => Turn::Linked(link.clone(), io),
             End::Protocol(Ok(_)) if !watch.has_ended() && !closing.is_draining() => Turn::Lingers(io),
             End::Protocol(Err(error)) if error.is_timeout() && watch.has_partial_head() => {
-                Turn::Refused(io, Kind::HeadTimeout, "Send the whole head of the request at once.")
+                Turn::Refused(io, Problem::new(Kind::HeadTimeout, "Send the whole head of the request at once."))
             }
-            End::Protocol(Err(_)) if watch.had_no_room() => {
-                Turn::Refused(io, Kind::Overloaded, "The memory for heads of requests is used up; send a shorter one, or try again later.")
-            }
+            End::Protocol(Err(_)) if watch.had_no_room() => Turn::Refused(io, Reason::BuffersFull.into()),
             // Its body is not whole, so nothing was done.
-            End::Evicted if watch.is_answering() => Turn::Refused(io, Kind::Overloaded, TOO_MANY),
+            End::Evicted if watch.is_answering() => Turn::Refused(io, Reason::TooManyConnections.into()),
             End::Protocol(_) | End::Evicted | End::Cut => Turn::Ended,
         }
     }

@@ -19,7 +19,6 @@ mod operation;
 mod options;
 mod origins;
 mod problem;
-mod refusals;
 mod request;
 mod request_id;
 mod request_log;

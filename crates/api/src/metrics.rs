@@ -1,14 +1,5 @@
 //! Prometheus metrics of the API. Handles are kept, so that a request costs no look-up by name.
 //!
-//! | Name | Meaning |
-//! |---|---|
-//! | `kvstore_requests_total{operation,status}` | requests answered |
-//! | `kvstore_request_duration_seconds{operation}` | time from a request's head to its answer's head |
-//! | `kvstore_requests_in_flight` | requests being answered |
-//! | `kvstore_shed_total` | requests refused since too many were under way |
-//! | `kvstore_listeners` | clients that wait for changes |
-//! | `kvstore_in_flight_bytes` | bytes of bodies and answers that the budget holds |
-//!
 //! A recorder must be installed before the app is built.
 
 use std::{sync::OnceLock, time::Duration};
@@ -40,7 +31,6 @@ pub(crate) struct Metrics {
     pub(crate) in_flight: Gauge,
     pub(crate) in_flight_bytes: Gauge,
     pub(crate) listeners: Gauge,
-    pub(crate) shed: Counter,
 }
 
 impl Metrics {
@@ -65,7 +55,6 @@ impl Metrics {
             in_flight: gauge!("kvstore_requests_in_flight"),
             in_flight_bytes: gauge!("kvstore_in_flight_bytes"),
             listeners: gauge!("kvstore_listeners"),
-            shed: counter!("kvstore_shed_total"),
         }
     }
 
@@ -92,7 +81,6 @@ fn describe() {
     describe_counter!("kvstore_requests_total", "Requests answered, by operation and status.");
     describe_histogram!("kvstore_request_duration_seconds", metrics::Unit::Seconds, "Time from a request's head to its answer's head.");
     describe_gauge!("kvstore_requests_in_flight", "Requests being answered.");
-    describe_counter!("kvstore_shed_total", "Requests refused since too many were under way.");
     describe_gauge!("kvstore_listeners", "Clients that wait for changes.");
     describe_gauge!("kvstore_in_flight_bytes", metrics::Unit::Bytes, "Bytes of bodies and answers in flight.");
 }

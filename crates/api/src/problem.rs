@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use axum::body::Body;
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use kvstore_service::{ServiceError, StoreError};
+use kvstore_service::{Reason, Refusal, RefusalClass, ServiceError, StoreError};
 use serde::Serialize;
 
 use crate::{limits::PROBLEM_ERRORS_MAX, response::Response};
@@ -114,7 +114,7 @@ impl Kind {
 /// What is known of a failed write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum WriteOutcome {
+enum WriteOutcome {
     NotApplied,
     Unknown,
 }
@@ -156,7 +156,8 @@ struct Inner {
     kind: Kind,
     detail: Cow<'static, str>,
     faults: Faults,
-    outcome: Option<WriteOutcome>,
+    reason: Option<Reason>,
+    outcome: WriteOutcome,
     headers: Vec<(HeaderName, HeaderValue)>,
     cause: Option<String>,
 }
@@ -170,6 +171,8 @@ struct Document<'a> {
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     errors: &'a [Fault],
     #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<WriteOutcome>,
     request_id: &'a str,
 }
@@ -177,7 +180,8 @@ struct Document<'a> {
 impl Problem {
     /// A problem; `detail` is one sentence that a person can act on.
     pub(crate) fn new(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Self {
-        Self(Box::new(Inner { kind, detail: detail.into(), faults: Faults::default(), outcome: None, headers: Vec::new(), cause: None }))
+        let (detail, outcome) = (detail.into(), WriteOutcome::NotApplied);
+        Self(Box::new(Inner { kind, detail, faults: Faults::default(), reason: None, outcome, headers: Vec::new(), cause: None }))
     }
 
     /// A problem with a list of faults.
@@ -197,11 +201,6 @@ impl Problem {
         problem
     }
 
-    /// 503: nothing was done; come back in a second.
-    pub(crate) fn overloaded(detail: impl Into<Cow<'static, str>>) -> Self {
-        Self::new(Kind::Overloaded, detail).retry_later()
-    }
-
     /// Adds a header to the answer.
     pub(crate) fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.0.headers.push((name, value));
@@ -213,12 +212,12 @@ impl Problem {
         self.header(header::CONNECTION, HeaderValue::from_static("close"))
     }
 
-    pub(crate) fn retry_later(self) -> Self {
+    fn retry_later(self) -> Self {
         self.header(header::RETRY_AFTER, HeaderValue::from_static("1"))
     }
 
-    pub(crate) fn outcome(mut self, outcome: WriteOutcome) -> Self {
-        self.0.outcome = Some(outcome);
+    fn outcome_unknown(mut self) -> Self {
+        self.0.outcome = WriteOutcome::Unknown;
         self
     }
 
@@ -230,43 +229,56 @@ impl Problem {
     /// A handler panicked. Whether a write was applied is not known.
     pub(crate) fn panicked(message: &str) -> Self {
         Self::new(Kind::Internal, "The server failed on this request; report it with the request id.")
-            .outcome(WriteOutcome::Unknown)
+            .outcome_unknown()
             .cause(format!("a handler panicked: {message}"))
     }
 
-    /// The status.
-    pub(crate) fn status(&self) -> StatusCode {
-        self.0.kind.row().0
+    /// Logs the cause, if anything went wrong inside.
+    pub(crate) fn log(&self, request_id: &str, operation: &str) {
+        if let Some(cause) = &self.0.cause {
+            let (status, reason) = (self.0.kind.row().0.as_u16(), self.0.reason.map(Reason::word));
+            tracing::error!(request_id, operation, status, reason, cause, "a request failed");
+        }
     }
 
-    /// What the log gets, if anything went wrong inside.
-    pub(crate) fn logged_cause(&self) -> Option<&str> {
-        self.0.cause.as_deref()
-    }
-
-    /// The answer. `is_write` decides whether a 5xx says what became of the write.
-    pub(crate) fn into_answer(self, request_id: &str, is_write: bool) -> Response {
-        let inner = *self.0;
-        let (status, slug, title) = inner.kind.row();
-        let outcome = inner.outcome.or(Some(WriteOutcome::NotApplied)).filter(|_| is_write && status.is_server_error());
+    /// Status and body. `is_write` decides whether a 5xx says what became of the write.
+    fn document(&self, request_id: &str, is_write: bool) -> (StatusCode, String) {
+        let (status, slug, title) = self.0.kind.row();
         let document = Document {
             r#type: format!("{TYPE_PREFIX}{slug}"),
             title,
             status: status.as_u16(),
-            detail: &inner.detail,
-            errors: &inner.faults.list,
-            outcome,
+            detail: &self.0.detail,
+            errors: &self.0.faults.list,
+            reason: self.0.reason.map(Reason::word),
+            outcome: (is_write && status.is_server_error()).then_some(self.0.outcome),
             request_id,
         };
-        let bytes = serde_json::to_vec(&document).unwrap_or_else(|_| b"{}".to_vec());
-        let mut response = Response::new(Body::from(bytes));
+        (status, serde_json::to_string(&document).unwrap_or_default())
+    }
+
+    /// The last answer on a connection that is closed without a whole request, ready to send.
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        let (status, body) = self.document("-", true);
+        let retry = if self.0.reason.is_some() { "retry-after: 1\r\n" } else { "" };
+        let fields = "content-type: application/problem+json\r\ncache-control: no-store\r\nconnection: close";
+        format!("HTTP/1.1 {status}\r\n{retry}{fields}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into_bytes()
+    }
+
+    /// The answer. A refusal's reason is also an extension, for the request log.
+    pub(crate) fn into_answer(self, request_id: &str, is_write: bool) -> Response {
+        let (status, body) = self.document(request_id, is_write);
+        let mut response = Response::new(Body::from(body));
         *response.status_mut() = status;
+        if let Some(reason) = self.0.reason {
+            response.extensions_mut().insert(reason);
+        }
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(header::VARY, HeaderValue::from_static("Accept"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        for (name, value) in inner.headers {
+        for (name, value) in self.0.headers {
             headers.insert(name, value);
         }
         response
@@ -281,8 +293,7 @@ pub(crate) fn sentence(text: &str) -> String {
 
 impl From<ServiceError> for Problem {
     fn from(error: ServiceError) -> Self {
-        let outcome = if error.is_not_applied() { WriteOutcome::NotApplied } else { WriteOutcome::Unknown };
-        let problem = match &error {
+        match error {
             ServiceError::ValueTooLarge { item, .. } => {
                 let mut faults = Faults::default();
                 faults.push(item.map_or_else(|| "/value".to_owned(), |index| format!("/items/{index}/value")), error.to_string());
@@ -293,27 +304,45 @@ impl From<ServiceError> for Problem {
                 Kind::IdempotencyMismatch,
                 "This idempotency key was used before with another payload; send a new key with a new request.",
             ),
-            ServiceError::Overloaded(what) => Self::overloaded(format!("The server is overloaded: {what}; try again later.")),
-            ServiceError::TooManyRequests => Self::overloaded("Too many requests are under way; try again later."),
+            ServiceError::Refused(refusal) => from_refusal(refusal.report()),
             ServiceError::Forbidden { .. } => Self::new(Kind::Forbidden, sentence(&error.to_string())),
             ServiceError::RightsEnded => Self::new(Kind::Unauthorized, sentence(&error.to_string())),
-            ServiceError::RateLimited => Self::new(Kind::RateLimited, sentence(&error.to_string()))
-                .retry_later()
-                .header(HeaderName::from_static("ratelimit"), HeaderValue::from_static("\"token\";r=0;t=1")),
             ServiceError::Tokens(_) => Self::new(Kind::TokensUnfit, sentence(&error.to_string())),
             ServiceError::BackupUnderWay => Self::new(
                 Kind::BackupUnderWay,
                 "As many backups as can be are under way already; wait for the end of one, or end its client, and try again.",
             ),
             ServiceError::Store(store) => from_store(store),
-        };
-        problem.outcome(outcome)
+        }
     }
 }
 
-fn from_store(error: &StoreError) -> Problem {
+impl From<Reason> for Problem {
+    fn from(reason: Reason) -> Self {
+        ServiceError::from(reason).into()
+    }
+}
+
+fn from_refusal(refusal: Refusal) -> Problem {
+    let of = |kind| Problem::new(kind, sentence(&refusal.detail()));
+    let mut problem = match refusal.class {
+        RefusalClass::RateLimited => {
+            of(Kind::RateLimited).retry_later().header(HeaderName::from_static("ratelimit"), HeaderValue::from_static("\"token\";r=0;t=1"))
+        }
+        RefusalClass::Overloaded => of(Kind::Overloaded).retry_later(),
+        RefusalClass::Unavailable => of(Kind::Unavailable).retry_later(),
+        RefusalClass::NoSpace => of(Kind::NoSpace),
+        RefusalClass::OutcomeUnknown => of(Kind::OutcomeUnknown).outcome_unknown(),
+    };
+    problem.0.reason = Some(refusal.reason);
+    // The cause of a full disk is in the answer.
+    problem.0.cause = refusal.cause.filter(|_| refusal.class != RefusalClass::NoSpace).map(String::from);
+    problem
+}
+
+fn from_store(error: StoreError) -> Problem {
     match error {
-        StoreError::Overloaded(what) => Problem::overloaded(format!("The store is overloaded: {what}; try again later.")),
+        StoreError::Refused(_) | StoreError::Unknown(_) => ServiceError::from(error).into(),
         StoreError::TooLarge { limit } => {
             Problem::new(Kind::TooLarge, format!("The values have more than {limit} bytes together; ask for fewer keys."))
         }
@@ -322,25 +351,6 @@ fn from_store(error: &StoreError) -> Problem {
             Kind::ChangesPurged,
             "The changes after this cursor are not kept any more, or it is another store's; leave the cursor out, list the keys, and read on from there.",
         ),
-        StoreError::Unavailable(_) => {
-            Problem::new(Kind::Unavailable, "The store is unavailable; try again later.").retry_later().cause(error)
-        }
-        StoreError::Stopping => Problem::new(Kind::Unavailable, "The server is shutting down; try again later.").retry_later(),
-        StoreError::NoSpace(shortage) => Problem::new(Kind::NoSpace, format!("There is no room for the write: {shortage}.")),
-        StoreError::DamageFound => Problem::new(
-            Kind::Unavailable,
-            "Damage was found in the stored data, so the server only reads what is sound; its health says what is damaged.",
-        )
-        .retry_later(),
-        StoreError::ReadOnly => {
-            Problem::new(Kind::Unavailable, "The database is read-only now, so the server only reads; try again once it takes writes.")
-                .retry_later()
-        }
-        StoreError::Unknown(_) => Problem::new(
-            Kind::OutcomeUnknown,
-            "The write may have been applied or not; read the key before repeating it, or repeat it under its idempotency key.",
-        )
-        .cause(error),
         StoreError::Damaged(_) => {
             Problem::new(Kind::Internal, "Stored data that this request needs is damaged; see the server's log.").cause(error)
         }
@@ -353,16 +363,4 @@ fn from_store(error: &StoreError) -> Problem {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn each_kind_is_listed_once_and_has_a_type_of_its_own() {
-        let places: Vec<_> = Kind::ALL.iter().map(|kind| *kind as usize).collect();
-        assert_eq!(places, (0..=Kind::NoSpace as usize).collect::<Vec<_>>(), "ALL follows the declaration");
-        let slugs: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.slug()).collect();
-        assert_eq!(slugs.len(), Kind::ALL.len(), "{slugs:?}");
-    }
-}
+mod tests;

@@ -14,7 +14,7 @@ use kvstore_net::{
     BUFFER_BYTES_MAX, Closing, End, GuardedIo, ListenerOptions, Place, Protocol, SendTimeouts, Serves, Stream, Tls, TlsConfig, Watch,
     listen,
 };
-use kvstore_service::Budget;
+use kvstore_service::{Budget, Reason};
 use kvstore_types::limits;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -25,10 +25,13 @@ use crate::{
     fast_path::{self, FastPath, Idle, Left},
     hyper_turn::{HyperTurn, Turn},
     limits::{EVENTS_UNREAD_SECONDS_MAX, HEAD_BYTES_MAX, HEADER_TIMEOUT_MS_DEFAULT, SEND_TIMEOUT_MS_DEFAULT},
-    problem::Kind,
-    refusals::{TOO_MANY, WITHOUT_TLS, canned},
+    problem::Problem,
     request_log,
 };
+
+/// The answer to plain HTTP at a port with TLS.
+const WITHOUT_TLS: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: 58\r\nconnection: close\r\n\r\n\
+    This port speaks HTTPS. Begin the URL with https:// here.\n";
 
 /// Limits of serving.
 #[derive(Clone)]
@@ -141,16 +144,16 @@ impl Protocol for Http {
                     watch.begin();
                     return closing.linger(io).await;
                 }
-                Turn::Refused(io, kind, detail) => {
+                Turn::Refused(io, problem) => {
                     drop(place);
-                    return closing.refuse(io, &canned(kind, detail)).await;
+                    return closing.refuse(io, &problem.into_bytes()).await;
                 }
             }
         }
     }
 
     fn refusal(&self) -> Vec<u8> {
-        canned(Kind::Overloaded, TOO_MANY)
+        Problem::from(Reason::TooManyConnections).into_bytes()
     }
 
     fn refusal_without_tls(&self) -> Vec<u8> {

@@ -12,7 +12,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{
-    EngineError, StoreError,
+    EngineError, Reason, StoreError,
     limits::{READ_QUEUE_MAX, READ_WAIT_MS_MAX},
 };
 use parking_lot::{Condvar, Mutex};
@@ -86,7 +86,7 @@ impl ReaderThreads {
         match answered {
             Ok(Ok(done)) => done.map_err(StoreError::from),
             Ok(Err(_)) => Err(StoreError::Read("the read broke off".into())),
-            Err(_) => Err(StoreError::Unavailable("the disk did not answer in time".into())),
+            Err(_) => Err(Reason::ReadTimeout.into()),
         }
     }
 }
@@ -133,7 +133,7 @@ impl Shared {
     fn queue(&self, job: Job) -> Result<u64, StoreError> {
         let mut state = self.state.lock();
         if state.jobs.len() >= READ_QUEUE_MAX {
-            return Err(StoreError::Overloaded("too many reads are waiting for the disk"));
+            return Err(Reason::ReadQueueFull.into());
         }
         let place = state.jobs.push(job);
         let sleeper = state.wake();
@@ -243,7 +243,7 @@ mod tests {
             assert!(futures_util::poll!(one).is_pending());
         }
         let refused = readers.run(|_| 0, || Ok(())).await;
-        assert!(matches!(refused, Err(StoreError::Overloaded(_))), "{refused:?}");
+        assert!(matches!(&refused, Err(error) if error.refused_for() == Some(Reason::ReadQueueFull)), "{refused:?}");
         // Whoever waits goes away: its reads must not be made, nor held until their turn comes.
         drop(waiting);
         assert_eq!(Arc::strong_count(&held), 1, "a read that nobody waits for holds what it was given");

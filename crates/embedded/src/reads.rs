@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{Checkpoint, EngineError, Held, NO_CHANGES, StoreError};
+use kvstore_storage::{Checkpoint, EngineError, Held, NO_CHANGES, Reason, StoreError};
 use kvstore_types::{Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp, WriteBatch};
 
 use crate::{
@@ -109,8 +109,8 @@ impl<E: Engine> Reads<E> {
         match self.engine.room() {
             WriteAvailability::Enough => {}
             // Before files are copied, memory is written to disk; and what a copy holds on to can't be freed meanwhile.
-            WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => return Err(StoreError::NoSpace(shortage)),
-            WriteAvailability::Damaged => return Err(StoreError::DamageFound),
+            WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => return Err(shortage.into()),
+            WriteAvailability::Damaged => return Err(Reason::DataDamaged.into()),
         }
         let engine = Arc::clone(&self.engine);
         tokio::task::spawn_blocking(move || checkpoint::make(&*engine)).await.map_err(|error| StoreError::Checkpoint(error.to_string()))?

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use kvstore_storage::{Capabilities, Checkpoint, Clock, Held, NO_CHANGES, Status, Store, StoreError};
+use kvstore_storage::{Capabilities, Checkpoint, Clock, Held, NO_CHANGES, Reason, Status, Store, StoreError};
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Revision, WriteBatch,
@@ -98,7 +98,7 @@ impl<E: Engine> Store for Embedded<E> {
 
     async fn probe(&self) -> Result<Duration, StoreError> {
         if let Some(reason) = self.writer.committer.failure() {
-            return Err(StoreError::Unavailable(reason));
+            return Err(Reason::StoreFailed.caused_by(reason));
         }
         self.reads.probe().await
     }
@@ -112,9 +112,9 @@ impl<E: Engine> Store for Embedded<E> {
         let engine = Arc::clone(&self.engine);
         let flush = tokio::task::spawn_blocking(move || engine.flush());
         match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
-            Ok(Ok(flushed)) => flushed.map_err(|error| StoreError::Unavailable(error.to_string())),
-            Ok(Err(panicked)) => Err(StoreError::Unavailable(panicked.to_string())),
-            Err(_) => Err(StoreError::Unavailable("the last flush does not end".into())),
+            Ok(Ok(flushed)) => flushed.map_err(|error| Reason::StoreFailed.caused_by(error)),
+            Ok(Err(panicked)) => Err(Reason::StoreFailed.caused_by(panicked)),
+            Err(_) => Err(Reason::StoreFailed.caused_by("the last flush does not end")),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{Clock, StoreError};
+use kvstore_storage::{Clock, Reason, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 
 use crate::{
@@ -54,13 +54,13 @@ impl<E: Engine> Writer<E> {
 
     fn check_room(&self, only_deletes: bool) -> Result<(), StoreError> {
         if self.committer.progress().is_stalled() {
-            return Err(StoreError::Overloaded("an earlier write has stalled"));
+            return Err(Reason::WriteStalled.into());
         }
         match self.engine.room() {
             WriteAvailability::Enough => Ok(()),
             WriteAvailability::Low(_) if only_deletes => Ok(()),
-            WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => Err(StoreError::NoSpace(shortage)),
-            WriteAvailability::Damaged => Err(StoreError::DamageFound),
+            WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => Err(shortage.into()),
+            WriteAvailability::Damaged => Err(Reason::DataDamaged.into()),
         }
     }
 

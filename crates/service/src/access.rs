@@ -9,6 +9,7 @@ use std::{
 };
 
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
+use kvstore_storage::Reason;
 use kvstore_types::{Key, KeyRange};
 use tokio_util::sync::CancellationToken;
 
@@ -91,7 +92,7 @@ impl Caller {
     /// There were too many within a second.
     pub fn take_turn(&self) -> Result<(), ServiceError> {
         match &self.rate {
-            Some(rate) if rate.check().is_err() => Err(ServiceError::RateLimited),
+            Some(rate) if rate.check().is_err() => Err(Reason::RateLimited.into()),
             _ => Ok(()),
         }
     }

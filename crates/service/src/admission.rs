@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicIsize, Ordering},
 };
 
-use kvstore_storage::{Budget, Reservation};
+use kvstore_storage::{Budget, Reason, Reservation};
 
 use crate::{
     ServiceError,
@@ -49,7 +49,7 @@ impl Admission {
     pub fn admit(&self) -> Result<Admitted<'_>, ServiceError> {
         let before = self.under_way.fetch_add(1, Ordering::Relaxed);
         let admitted = Admitted(self);
-        if before < self.requests_max { Ok(admitted) } else { Err(ServiceError::TooManyRequests) }
+        if before < self.requests_max { Ok(admitted) } else { Err(Reason::TooManyRequests.into()) }
     }
 
     /// A request that was let in waits for its client to go on with the body: it is not counted meanwhile, or a few bytes each would stop
@@ -74,6 +74,6 @@ impl Admission {
     /// # Errors
     /// None are left: the caller should come back later.
     pub fn reserve(&self, bytes: u64) -> Result<Reservation, ServiceError> {
-        self.budget.reserve(bytes).ok_or_else(ServiceError::no_room)
+        self.budget.reserve(bytes).ok_or_else(|| Reason::MemoryFull.into())
     }
 }

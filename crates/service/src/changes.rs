@@ -15,7 +15,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{Held, Reservation, Store, StoreError};
+use kvstore_storage::{Held, Reason, Reservation, Store, StoreError};
 use kvstore_types::{ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, KeyRange, KnownKeys, Projection, RangeQuery};
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -88,7 +88,7 @@ impl Session<'_> {
         let range = KeyRange::prefix(&query.prefix);
         self.caller.check_range(Right::Read, &range)?;
         let waiting = waits.then(|| Arc::clone(&self.listeners).try_acquire_owned()).transpose();
-        let waiting = waiting.map_err(|_| ServiceError::Overloaded("too many clients wait for changes"))?;
+        let waiting = waiting.map_err(|_| Reason::TooManyListeners)?;
         // Asked in any case: a store that keeps none says so at once.
         let feed = self.store.changes_end()?;
         let known = if query.from_beginning { KnownKeys::None } else { KnownKeys::All };

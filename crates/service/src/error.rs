@@ -1,8 +1,8 @@
 //! Errors of the service tier.
 
-use kvstore_storage::StoreError;
+use kvstore_storage::{Reason, StoreError};
 
-use crate::Right;
+use crate::{PendingRefusal, Right};
 
 /// An operation was refused or failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -26,9 +26,6 @@ pub enum ServiceError {
     /// The idempotency key was used before with another payload.
     #[error("this idempotency key was used before with another payload; send a new key with a new request")]
     IdempotencyMismatch,
-    /// As many requests as can be are under way. Certainly not applied.
-    #[error("too many requests are under way; try again later")]
-    TooManyRequests,
     /// The caller's rights have ended since the request began.
     #[error("the token was revoked, or has expired")]
     RightsEnded,
@@ -40,51 +37,44 @@ pub enum ServiceError {
         /// Which keys; empty where it is about none.
         keys: Box<str>,
     },
-    /// The token's rate is used up. Certainly not applied.
-    #[error("the token allows fewer requests a second; try again later")]
-    RateLimited,
     /// The tokens can't be changed so.
     #[error("{0}")]
     Tokens(&'static str),
-    /// No room for the request now. Certainly not applied.
-    #[error("the server is overloaded: {0}; try again later")]
-    Overloaded(&'static str),
+    /// The request is valid, and can't be served now; or the outcome of its write is unknown.
+    #[error(transparent)]
+    Refused(PendingRefusal),
     /// As many as can be are under way.
     #[error("too many backups are under way already; wait for the end of one, or end its client")]
     BackupUnderWay,
-    /// The store refused or failed.
+    /// Any other error of the store.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(StoreError),
+}
+
+impl From<StoreError> for ServiceError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Refused(refusal) | StoreError::Unknown(refusal) => Self::Refused(PendingRefusal(refusal)),
+            error => Self::Store(error),
+        }
+    }
+}
+
+impl From<Reason> for ServiceError {
+    fn from(reason: Reason) -> Self {
+        StoreError::from(reason).into()
+    }
 }
 
 impl ServiceError {
-    /// Whether a write that got this error certainly had no effect.
-    #[must_use]
-    pub const fn is_not_applied(&self) -> bool {
-        match self {
-            Self::Store(error) => error.is_not_applied(),
-            _ => true,
-        }
-    }
-
     /// Whether the same request may succeed later and repeating it is safe.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        match self {
-            Self::Store(error) => error.is_retryable(),
-            Self::Overloaded(_) | Self::TooManyRequests | Self::RateLimited => true,
-            _ => false,
-        }
-    }
-}
-
-impl ServiceError {
-    pub(crate) const fn no_room() -> Self {
-        Self::Overloaded("the memory for requests in flight is used up")
+        matches!(self, Self::Refused(refusal) if refusal.0.is_retryable())
     }
 
     /// A store answered a write with an outcome that the write can't have.
     pub(crate) fn broken_outcome() -> Self {
-        Self::Store(StoreError::Unknown("the store answered with an outcome of another kind of write".into()))
+        Reason::StoreFailed.outcome_unknown("the store answered with an outcome of another kind of write").into()
     }
 }

@@ -24,6 +24,7 @@ mod read_folders;
 mod read_many;
 mod read_range;
 mod read_value;
+mod refusals;
 mod restore;
 mod right;
 mod scheduled_backups;
@@ -45,8 +46,8 @@ pub use delete_value::{DeleteAnswer, DeleteValue};
 pub use error::ServiceError;
 pub use health::Health;
 pub use kvstore_storage::{
-    Budget, ClusterStatus, Held, MemberRole, MemberStatus, MembershipChange, Reservation, Shortage, Status, Store, StoreError, StoreState,
-    keep_alive,
+    Budget, ClusterStatus, Held, MemberRole, MemberStatus, MembershipChange, Reason, Refusal, RefusalClass, Reservation, Shortage, Status,
+    Store, StoreError, StoreState, keep_alive,
 };
 pub use nodes::{NodeState, OtherNodes};
 pub use patch_value::{PatchAnswer, PatchValue};
@@ -55,6 +56,7 @@ pub use read_folders::{FoldersAnswer, FoldersQuery};
 pub use read_many::ManyAnswer;
 pub use read_range::RangeAnswer;
 pub use read_value::ReadAnswer;
+pub use refusals::PendingRefusal;
 pub use right::Right;
 pub use scheduled_backups::BackupSchedule;
 pub use service::{Limits, Service};

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kvstore_storage::Reason;
 use kvstore_types::{Condition, Consistency, Expiry, Item, Key, Mutation, Projection, WriteBatch};
 use tokio_util::sync::CancellationToken;
 
@@ -90,7 +91,7 @@ impl Session<'_> {
                 return Ok(());
             }
         }
-        Err(ServiceError::Overloaded("others change the tokens all the time"))
+        Err(Reason::Contention.into())
     }
 }
 

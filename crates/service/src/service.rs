@@ -14,6 +14,7 @@ use crate::{
     backup_record::BackupRecord,
     backup_turns::Turns,
     limits::{LISTENERS_MAX_DEFAULT, REQUESTS_MAX_DEFAULT},
+    refusals,
 };
 
 /// Limits that settings can change.
@@ -56,9 +57,10 @@ pub struct Service {
 }
 
 impl Service {
-    /// The operations over this store, within this byte budget.
+    /// The operations over this store, within this byte budget. Metrics go to the recorder that is installed by now.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, budget: Budget, limits: Limits) -> Self {
+        refusals::register_metrics();
         Self {
             store,
             limits,

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use kvstore_storage::Reservation;
+use kvstore_storage::{Reason, Reservation};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::ServiceError;
@@ -98,7 +98,7 @@ impl<'a> Upload<'a> {
         while !self.share.set(bytes) {
             let until = *until.get_or_insert_with(|| Instant::now() + ROOM_WAIT);
             if !self.place.as_ref().is_some_and(Place::displaces_last) || Instant::now() > until {
-                return Err(ServiceError::no_room());
+                return Err(Reason::MemoryFull.into());
             }
             tokio::time::sleep(ROOM_LOOK).await;
         }

@@ -4,36 +4,23 @@ use std::path::PathBuf;
 
 use kvstore_types::DecodeError;
 
+use crate::refusal::{Reason, Refusal, RefusalClass};
+
 /// A call to a store failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
-    /// A queue is full or the wait for a turn was too long. Not applied: try again later.
-    #[error("the store is overloaded: {0}")]
-    Overloaded(&'static str),
+    /// The store can't serve this now. Not applied.
+    #[error("{0}")]
+    Refused(Refusal),
     /// The values of one read are more than an answer may hold: ask for fewer keys.
     #[error("the values are larger than {limit} bytes together")]
     TooLarge {
         /// How much an answer may hold.
         limit: u64,
     },
-    /// The store can't serve now, but may again. Not applied: try again later.
-    #[error("the store is unavailable: {0}")]
-    Unavailable(String),
-    /// The store is shutting down. Not applied: try another node, or later.
-    #[error("the store is shutting down")]
-    Stopping,
-    /// The disk has no room for the write. Not applied.
-    #[error("{0}")]
-    NoSpace(Shortage),
-    /// Damage was found in the stored data, which is only read since. Not applied: the store's status says what is damaged.
-    #[error("damage was found in the stored data, which is only read since")]
-    DamageFound,
-    /// What keeps the data takes reads alone now. Not applied: try again later.
-    #[error("the database takes no writes now")]
-    ReadOnly,
     /// The write may have been applied or not: read before repeating it, or repeat it under its idempotency key.
     #[error("the outcome of the write is unknown: {0}")]
-    Unknown(String),
+    Unknown(Refusal),
     /// Stored bytes are damaged. A write that met them was not applied.
     #[error("stored data is damaged: {0}")]
     Damaged(String),
@@ -64,7 +51,46 @@ impl StoreError {
     /// Whether the same request may succeed later and repeating it is safe.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        matches!(self, Self::Overloaded(_) | Self::Unavailable(_) | Self::ReadOnly | Self::Stopping)
+        matches!(self, Self::Refused(refusal) if refusal.is_retryable())
+    }
+
+    /// The reason, if this is a refusal that applied nothing.
+    #[must_use]
+    pub const fn refused_for(&self) -> Option<Reason> {
+        if let Self::Refused(refusal) = self { Some(refusal.reason) } else { None }
+    }
+
+    /// Names the cluster node that a refusal is about.
+    #[must_use]
+    pub fn at_node(mut self, url: &str) -> Self {
+        if let Self::Refused(refusal) | Self::Unknown(refusal) = &mut self {
+            refusal.node = Some(url.into());
+        }
+        self
+    }
+}
+
+impl Reason {
+    /// A refusal with its underlying error.
+    pub fn caused_by(self, cause: impl ToString) -> StoreError {
+        StoreError::Refused(Refusal { cause: Some(cause.to_string().into()), ..self.into() })
+    }
+
+    /// The error of a write that may have been applied.
+    pub fn outcome_unknown(self, cause: impl ToString) -> StoreError {
+        StoreError::Unknown(Refusal { class: RefusalClass::OutcomeUnknown, cause: Some(cause.to_string().into()), ..self.into() })
+    }
+}
+
+impl From<Reason> for StoreError {
+    fn from(reason: Reason) -> Self {
+        Self::Refused(reason.into())
+    }
+}
+
+impl From<Shortage> for StoreError {
+    fn from(shortage: Shortage) -> Self {
+        Reason::DiskFull.caused_by(shortage)
     }
 }
 
@@ -142,14 +168,14 @@ impl From<EngineError> for StoreError {
     fn from(error: EngineError) -> Self {
         match error {
             EngineError::WouldBlock => Self::Read(error.to_string()),
-            EngineError::NoRoom => Self::Overloaded("the memory for requests in flight is used up"),
+            EngineError::NoRoom => Reason::MemoryFull.into(),
             EngineError::TooLarge { limit } => Self::TooLarge { limit },
             EngineError::Damaged(detail) => Self::Damaged(detail),
             EngineError::Read(detail) => Self::Read(detail),
             EngineError::Purged => Self::Purged,
-            EngineError::NoSpace(reason) => Self::NoSpace(Shortage::Refused(reason)),
-            EngineError::Deposed => Self::Unavailable(error.to_string()),
-            EngineError::Write(detail) => Self::Unknown(detail),
+            EngineError::NoSpace(reason) => Shortage::Refused(reason).into(),
+            EngineError::Deposed => Reason::NoLeader.into(),
+            EngineError::Write(detail) => Reason::StoreFailed.outcome_unknown(detail),
         }
     }
 }

@@ -14,6 +14,7 @@ pub mod metrics;
 pub mod permissions;
 mod position;
 mod private_dir;
+mod refusal;
 mod store;
 
 pub use allowance::{Allowance, ValueShare, hold_entry, hold_for_patch};
@@ -32,6 +33,7 @@ pub use error::{EngineError, OpenError, Shortage, StoreError};
 pub use metrics::describe_metrics;
 pub use position::Position;
 pub use private_dir::{create_private_dir, shut_out_others};
+pub use refusal::{Reason, Refusal, RefusalClass};
 pub use store::{
     CacheStatus, Capabilities, ClusterStatus, MemberRole, MemberStatus, MembershipChange, NO_CHANGES, Status, Store, StoreState,
 };

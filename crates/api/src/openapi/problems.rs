@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, fmt::Write};
 
 use http::{Method, StatusCode};
+use kvstore_service::Reason;
 use serde_json::{Value, json};
 use utoipa::openapi::{Components, Content, Ref, RefOr, Response, example::Example, path::Operation as Described};
 
@@ -116,6 +117,14 @@ fn document(kind: Kind, is_write: bool) -> Value {
     if let Some(faults) = faults(kind) {
         members.insert("errors".to_owned(), faults);
     }
+    let reasons = [
+        (Kind::RateLimited, Reason::RateLimited),
+        (Kind::Overloaded, Reason::TooManyRequests),
+        (Kind::Unavailable, Reason::ShuttingDown),
+        (Kind::OutcomeUnknown, Reason::WriteStalled),
+        (Kind::NoSpace, Reason::DiskFull),
+    ];
+    members.extend(reasons.iter().filter(|(of, _)| *of == kind).map(|(_, reason)| ("reason".to_owned(), reason.word().into())));
     if is_write && status.is_server_error() {
         let outcome = if status == StatusCode::GATEWAY_TIMEOUT { "unknown" } else { "not_applied" };
         members.insert("outcome".to_owned(), outcome.into());
@@ -158,8 +167,8 @@ const fn detail(kind: Kind) -> &'static str {
         Kind::Internal            => "Reading stored data failed; see the server's log.",
         Kind::NotSupported        => "This store keeps its data in memory alone, so there are no files to copy.",
         Kind::Overloaded          => "Too many requests are under way; try again later.",
-        Kind::Unavailable         => "The server is shutting down; try again later.",
-        Kind::OutcomeUnknown      => "The write may have been applied or not; read the key before repeating it, or repeat it under its idempotency key.",
+        Kind::Unavailable         => "The server is shutting down.",
+        Kind::OutcomeUnknown      => "A write to the disk has stalled. The write may have been applied or not; read the key before repeating it, or repeat it under its idempotency key.",
         Kind::NoSpace             => "There is no room for the write: free disk space is below 268435456 bytes; delete keys or make room on the disk. Deletes are still taken.",
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::{HeaderMap, header};
 use http_body::{Body as HttpBody, Frame};
 use http_body_util::BodyExt;
-use kvstore_service::{Reservation, Upload};
+use kvstore_service::{Reason, Reservation, Upload};
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 use tokio::time::Instant;
 
@@ -94,7 +94,7 @@ pub(crate) async fn receive<'a>(api: &'a Api<'_>, headers: &HeaderMap, mut body:
         received.upload.hold(copies(length)).await.map_err(|error| Problem::from(error).close())?;
         // A small body is there at once, mostly; a large one gets no more memory than twice what has come.
         let wanted = if received.bytes.is_empty() { declared.clamp(data.len(), data.len().max(FIRST_BYTES)) } else { data.len() };
-        received.bytes.try_reserve(wanted).map_err(|_| no_room().close())?;
+        received.bytes.try_reserve(wanted).map_err(|_| no_room())?;
         received.bytes.extend_from_slice(&data);
         pace.note(data.len());
     }
@@ -150,7 +150,7 @@ async fn next_data(body: &mut Body, upload: &Upload<'_>, pace: &Pace) -> Result<
             Poll::Pending => tokio::select! {
                 next = frame => next,
                 () = tokio::time::sleep_until(pace.due.min(pace.deadline)) => return Err(pace.timed_out()),
-                () = upload.displaced() => return Err(no_room().close()),
+                () = upload.displaced() => return Err(no_room()),
             },
         };
         match next {
@@ -175,7 +175,7 @@ fn too_large(limit: Limit, declared: Option<u64>) -> Problem {
 }
 
 fn no_room() -> Problem {
-    Problem::overloaded("The memory for requests in flight is used up; try again later.")
+    Problem::from(Reason::MemoryFull).close()
 }
 
 fn over_budget(api: &Api<'_>) -> Problem {

@@ -65,7 +65,9 @@ mod tests {
 
     fn key_of(uri: &'static str) -> Result<String, String> {
         let uri = Uri::from_static(uri);
-        key_and_query(&uri, &[]).map(|(key, _)| key.as_str().to_owned()).map_err(|problem| problem.status().to_string())
+        key_and_query(&uri, &[])
+            .map(|(key, _)| key.as_str().to_owned())
+            .map_err(|problem| problem.into_answer("-", false).status().to_string())
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The table from failures of the store to answers: every 5xx to a write says what became of it, and none tells what is inside.
 
-use kvstore_service::{Shortage, StoreError};
+use kvstore_service::{Reason, Shortage, StoreError};
 
 use crate::support::{Mode, Server};
 
@@ -14,12 +14,12 @@ fn secret() -> String {
 async fn each_failure_has_its_status_and_outcome() {
     let server = Server::start().await;
     for (error, status, slug, outcome) in [
-        (StoreError::Overloaded("the queue is full"), 503, "overloaded", "not_applied"),
-        (StoreError::Unavailable(secret()), 503, "unavailable", "not_applied"),
-        (StoreError::Stopping, 503, "unavailable", "not_applied"),
-        (StoreError::NoSpace(Shortage::Space { floor_bytes: 5 }), 507, "no-space", "not_applied"),
-        (StoreError::DamageFound, 503, "unavailable", "not_applied"),
-        (StoreError::Unknown(secret()), 504, "outcome-unknown", "unknown"),
+        (Reason::WriteQueueFull.into(), 503, "overloaded", "not_applied"),
+        (Reason::DatabaseUnavailable.caused_by(secret()), 503, "unavailable", "not_applied"),
+        (Reason::ShuttingDown.into(), 503, "unavailable", "not_applied"),
+        (Shortage::Space { floor_bytes: 5 }.into(), 507, "no-space", "not_applied"),
+        (Reason::DataDamaged.into(), 503, "unavailable", "not_applied"),
+        (Reason::WriteStalled.outcome_unknown(secret()), 504, "outcome-unknown", "unknown"),
         (StoreError::Damaged(secret()), 500, "internal", "not_applied"),
         (StoreError::Read(secret()), 500, "internal", "not_applied"),
     ] {
@@ -29,6 +29,8 @@ async fn each_failure_has_its_status_and_outcome() {
             let answer = server.call(method, path, &[], body).await;
             let problem = answer.problem(status, slug);
             assert_eq!(problem["outcome"], outcome, "{method} with {error:?}");
+            let reason = if let StoreError::Refused(refusal) | StoreError::Unknown(refusal) = &error { Some(refusal.reason) } else { None };
+            assert_eq!(problem["reason"].as_str(), reason.map(Reason::word), "{method} with {error:?}");
             assert_eq!(answer.header("retry-after").is_some(), status == 503, "{method} with {error:?}");
             assert!(!answer.text().contains("secret"), "the cause is not sent: {problem}");
             assert_eq!(answer.header("x-request-id"), problem["request_id"].as_str());

@@ -6,7 +6,7 @@
 use std::{sync::LazyLock, time::Duration};
 
 use kvstore_api::ApiOptions;
-use kvstore_service::StoreError;
+use kvstore_service::{Reason, StoreError};
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -127,8 +127,7 @@ fn sent() -> impl Strategy<Value = Sent> {
 }
 
 fn mode() -> impl Strategy<Value = Option<StoreError>> {
-    let errors =
-        vec![StoreError::Unavailable("away".into()), StoreError::Unknown("lost".into()), StoreError::ReadOnly, StoreError::Stopping];
+    let errors = vec![Reason::NoLeader.into(), Reason::WriteStalled.outcome_unknown("lost"), StoreError::Read("away".into())];
     prop_oneof![8 => Just(None), 1 => select(errors).prop_map(Some)]
 }
 

@@ -1,7 +1,7 @@
 //! Writes on their way to the leader, and its answers on their way back.
 
 use bytes::Bytes;
-use kvstore_storage::{Shortage, StoreError};
+use kvstore_storage::{Reason, RefusalClass, Shortage, StoreError};
 use kvstore_types::{
     Applied, Condition, DecodeError, FailedCondition, IdempotencyKey, Item, ItemOutcome, Kind, Mutation, Outcome, RequestHash,
     RestoreBatch, RestoreItem, RestoreOutcome, Revision, Ttl, UnfitItem, WriteBatch,
@@ -267,44 +267,94 @@ pub(crate) fn decode_answer<T: Sent>(body: Bytes) -> Decoded<(Answer<T>, u64)> {
     Ok((answer, applied))
 }
 
-/// Errors that the leader's answer to a write can be. What it can't be says that the outcome is unknown.
+/// An error is a tag, a number, a text and, of a refusal, its reason's word. A node that does not know the word goes by the tag.
 fn put_error(out: &mut Vec<u8>, error: &StoreError) {
-    let (tag, number, text) = match error {
-        StoreError::Overloaded(_) => (1, 0, ""),
-        StoreError::Unavailable(reason) => (2, 0, reason.as_str()),
-        StoreError::Stopping => (3, 0, ""),
-        StoreError::NoSpace(Shortage::Space { floor_bytes }) => (4, *floor_bytes, ""),
-        StoreError::NoSpace(Shortage::Inodes { free }) => (5, *free, ""),
-        StoreError::NoSpace(Shortage::Refused(reason)) => (6, 0, reason.as_str()),
-        StoreError::DamageFound => (7, 0, ""),
-        StoreError::Damaged(what) => (8, 0, what.as_str()),
-        StoreError::Read(reason) => (9, 0, reason.as_str()),
-        StoreError::TooLarge { limit } => (10, *limit, ""),
-        StoreError::Unknown(reason) => (0, 0, reason.as_str()),
-        StoreError::ReadOnly | StoreError::Checkpoint(_) | StoreError::Members(_) | StoreError::Purged | StoreError::NotSupported(_) => {
-            (0, 0, "the leader answered something else")
+    let (tag, number, text, word) = match error {
+        StoreError::Refused(refusal) | StoreError::Unknown(refusal) => {
+            let tag = match refusal.class {
+                RefusalClass::OutcomeUnknown => 0,
+                RefusalClass::RateLimited | RefusalClass::Overloaded => 1,
+                RefusalClass::Unavailable if refusal.reason == Reason::DataDamaged => 7,
+                RefusalClass::Unavailable => 2,
+                RefusalClass::NoSpace => 6,
+            };
+            (tag, 0, refusal.cause.as_deref().unwrap_or_default(), refusal.reason.word())
+        }
+        StoreError::Damaged(what) => (8, 0, what.as_str(), ""),
+        StoreError::Read(reason) => (9, 0, reason.as_str(), ""),
+        StoreError::TooLarge { limit } => (10, *limit, "", ""),
+        StoreError::Checkpoint(_) | StoreError::Members(_) | StoreError::Purged | StoreError::NotSupported(_) => {
+            (0, 0, "the leader answered something else", Reason::StoreFailed.word())
         }
     };
     out.push(tag);
     out.put_varint(number);
     out.put_bytes(text.as_bytes());
+    out.put_bytes(word.as_bytes());
 }
 
 fn take_error(body: &mut Body) -> Decoded<StoreError> {
     let (tag, number) = (body.tag()?, body.number()?);
-    let reason = text(&body.bytes()?)?.to_owned();
+    let cause = text(&body.bytes()?)?.to_owned();
+    // An older leader sends no word, and uses the tags 3 to 5.
+    let word = if body.at < body.all.len() { body.bytes()? } else { Bytes::new() };
+    let reason = Reason::ALL.iter().copied().find(|reason| reason.word() == word).unwrap_or(Reason::Unspecified);
     Ok(match tag {
-        0 => StoreError::Unknown(reason),
-        1 => StoreError::Overloaded("too many writes wait at the leader"),
-        2 => StoreError::Unavailable(reason),
-        3 => StoreError::Stopping,
-        4 => StoreError::NoSpace(Shortage::Space { floor_bytes: number }),
-        5 => StoreError::NoSpace(Shortage::Inodes { free: number }),
-        6 => StoreError::NoSpace(Shortage::Refused(reason)),
-        7 => StoreError::DamageFound,
-        8 => StoreError::Damaged(reason),
-        9 => StoreError::Read(reason),
+        0 => reason.outcome_unknown(cause),
+        1 | 2 if cause.is_empty() => reason.into(),
+        1 | 2 => reason.caused_by(cause),
+        3 => Reason::ShuttingDown.into(),
+        4 => Shortage::Space { floor_bytes: number }.into(),
+        5 => Shortage::Inodes { free: number }.into(),
+        6 => Reason::DiskFull.caused_by(cause),
+        7 => Reason::DataDamaged.into(),
+        8 => StoreError::Damaged(cause),
+        9 => StoreError::Read(cause),
         10 => StoreError::TooLarge { limit: number },
         _ => return Err(DecodeError::OutOfRange),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn encoded(error: &StoreError) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_error(&mut out, error);
+        out
+    }
+
+    fn decoded(bytes: &[u8]) -> StoreError {
+        take_error(&mut Body::new(Bytes::copy_from_slice(bytes))).unwrap()
+    }
+
+    #[test]
+    fn a_follower_passes_each_reason_on() {
+        for &reason in Reason::ALL {
+            for error in [reason.into(), reason.caused_by("why")] {
+                assert_eq!(decoded(&encoded(&error)).refused_for(), Some(reason));
+            }
+            let unknown = reason.outcome_unknown("why");
+            assert_eq!(decoded(&encoded(&unknown)).to_string(), unknown.to_string());
+        }
+    }
+
+    #[test]
+    fn nodes_that_know_other_reasons_or_none_keep_the_outcome() {
+        for (error, old_form, reason) in [
+            (Reason::NoMajority.outcome_unknown("x"), &b"\x00\x00\x01x"[..], None),
+            (Reason::WriteStalled.into(), b"\x01\x00\x00", Some(Reason::Unspecified)),
+            (Reason::NoMajority.into(), b"\x02\x00\x00", Some(Reason::Unspecified)),
+            (Reason::DiskFull.caused_by("x"), b"\x06\x00\x01x", Some(Reason::DiskFull)),
+            (Reason::DataDamaged.into(), b"\x07\x00\x00", Some(Reason::DataDamaged)),
+        ] {
+            assert!(encoded(&error).starts_with(old_form), "{error}");
+            for other in [decoded(old_form), decoded(&[old_form, b"\x05newer"].concat())] {
+                assert_eq!((other.refused_for(), other.is_not_applied()), (reason, error.is_not_applied()), "{error}");
+            }
+        }
+        let full = decoded(b"\x04\x09\x00").at_node("http://a").to_string();
+        assert!(full.contains("(at http://a): free disk space is below 9 bytes"), "{full}");
+    }
 }

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use kvstore_storage::{Reason, StoreError};
+
 /// The leader, as far as a node knows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) enum Leader {
@@ -14,6 +16,17 @@ pub(crate) enum Leader {
         url: String,
         term: u64,
     },
+}
+
+impl Leader {
+    /// The refusal of a request that has waited in vain for this leader.
+    pub(crate) fn refusal(&self) -> StoreError {
+        match self {
+            Self::None => Reason::NoLeader.into(),
+            Self::Here(_) => Reason::NoMajority.into(),
+            Self::There { url, .. } => StoreError::from(Reason::LeaderUnreachable).at_node(url),
+        }
+    }
 }
 
 impl fmt::Display for Leader {

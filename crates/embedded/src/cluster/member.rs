@@ -5,8 +5,9 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use kvstore_storage::{Budget, Clock, StoreError};
+use kvstore_storage::{Budget, Clock, Reason, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
+use openraft::{Instant as _, async_runtime::WatchReceiver as _};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     batch_codec::{Answer, Sent, decode_answer, encode_batch, encode_restore},
-    introduction::{Contacts, Exclusion},
+    introduction::Contacts,
     leader::Leader,
     link::CallError,
     messages::{FAILED, RESTORE, WRITE},
@@ -29,6 +30,8 @@ use crate::{limits::LEADER_WAIT_MS_MAX, mutant, reads::Reads, writer::Writer};
 
 /// How long the answer to a write waits until this node has applied it too.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// A leader that no majority has answered for this long has lost it.
+const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Between two tries, where nothing tells that it is time for the next.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -93,11 +96,22 @@ impl<E: Replica> Member<E> {
     }
 
     pub(super) async fn write_here(&self, writer: Arc<Writer<E>>, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        writer.write(batch, &self.reads).await
+        writer.write(batch, &self.reads).await.map_err(|error| self.blame_quorum(error))
     }
 
     pub(super) async fn restore_here(&self, writer: Arc<Writer<E>>, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
-        writer.restore(batch).await
+        writer.restore(batch).await.map_err(|error| self.blame_quorum(error))
+    }
+
+    /// The committer can't tell a missing majority from a slow disk: corrects its reason where no majority has answered lately.
+    fn blame_quorum(&self, error: StoreError) -> StoreError {
+        let acknowledged = self.raft.metrics().borrow_watched().last_quorum_acked;
+        match error.refused_for() {
+            _ if acknowledged.is_some_and(|at| at.elapsed() < QUORUM_SILENCE_MAX) => error,
+            Some(Reason::WriteQueueFull | Reason::WriteQueueTimeout | Reason::WriteStalled) => Reason::NoMajority.into(),
+            None if !error.is_not_applied() => Reason::NoMajority.outcome_unknown("the write was proposed, and not confirmed"),
+            _ => error,
+        }
     }
 
     async fn submit<T: Sent>(&self, request: Request<'_, E, T>) -> Result<T, StoreError> {
@@ -106,10 +120,10 @@ impl<E: Replica> Member<E> {
         let mut uncertain = None;
         loop {
             if self.stopping.is_cancelled() {
-                return Err(uncertain.unwrap_or(StoreError::Stopping));
+                return Err(uncertain.unwrap_or(Reason::ShuttingDown.into()));
             }
             if self.is_removed() {
-                return Err(uncertain.unwrap_or_else(|| StoreError::Unavailable(Exclusion::Removed.to_string())));
+                return Err(uncertain.unwrap_or_else(|| Reason::NodeRemoved.into()));
             }
             let at = leader.borrow_and_update().clone();
             let own = writer.borrow_and_update().clone();
@@ -126,7 +140,7 @@ impl<E: Replica> Member<E> {
                 Answer::NotLeading => {}
             }
             if Instant::now() >= deadline {
-                return Err(uncertain.unwrap_or_else(|| StoreError::Unavailable("the cluster has no leader".into())));
+                return Err(uncertain.unwrap_or_else(|| self.leader.borrow().refusal()));
             }
             tokio::select! {
                 _ = leader.changed() => {}
@@ -138,28 +152,25 @@ impl<E: Replica> Member<E> {
 
     async fn forward<T: Sent>(&self, id: u64, url: &str, request: &Request<'_, E, T>) -> Answer<T> {
         let Some(_room) = self.budget.reserve(request.bytes) else {
-            return Answer::Done(Err(StoreError::Overloaded("there is no memory to send the write to the cluster's leader")));
+            return Answer::Done(Err(Reason::MemoryFull.into()));
         };
         match self.peers.call(id, url, Purpose::Writes, request.kind, (request.encode)()).await {
             // The leader could not read the call, and has done nothing: it has an older version, which lacks this form of write.
             Ok(answer) if answer.kind == FAILED => {
-                let reason = String::from_utf8_lossy(&answer.body);
-                Answer::Done(Err(StoreError::Unavailable(format!(
-                    "the cluster's leader can't do this until it has this version: {reason}"
-                ))))
+                Answer::Done(Err(Reason::LeaderOutdated.caused_by(String::from_utf8_lossy(&answer.body))))
             }
             Ok(answer) => match decode_answer(answer.body) {
                 Ok((answer, applied)) => {
                     // So that the client finds here what it wrote here, also by reads that ask no other node.
                     let mut here = self.state.applied();
                     let _ = timeout(CATCH_UP_MAX, here.wait_for(|here| *here >= applied)).await;
-                    answer
+                    if let Answer::Done(Err(error)) = answer { Answer::Done(Err(error.at_node(url))) } else { answer }
                 }
-                Err(error) => Answer::Done(Err(StoreError::Unknown(format!("the leader's answer: {error}")))),
+                Err(error) => Answer::Done(Err(Reason::LeaderUnreachable.outcome_unknown(format!("its answer: {error}")))),
             },
             Err(CallError::NotSent(_)) => Answer::NotLeading,
             Err(CallError::Lost) if mutant::is("errors-mean-not-applied") => Answer::NotLeading,
-            Err(error @ CallError::Lost) => Answer::Done(Err(StoreError::Unknown(format!("the leader: {error}")))),
+            Err(error @ CallError::Lost) => Answer::Done(Err(Reason::LeaderUnreachable.outcome_unknown(error))),
         }
     }
 }
@@ -167,7 +178,9 @@ impl<E: Replica> Member<E> {
 /// What a writer refuses since it is ending was not applied, and may go elsewhere.
 pub(super) fn from_writer<T>(done: Result<T, StoreError>) -> Answer<T> {
     match done {
-        Err(StoreError::Unavailable(_) | StoreError::Stopping) => Answer::NotLeading,
+        Err(error) if matches!(error.refused_for(), Some(Reason::NoLeader | Reason::StoreFailed | Reason::ShuttingDown)) => {
+            Answer::NotLeading
+        }
         done => Answer::Done(done),
     }
 }

@@ -89,7 +89,7 @@ impl<E: Replica> Member<E> {
                 Leader::None => {}
             }
             if Instant::now() >= deadline {
-                return Err(StoreError::Unavailable("the cluster has no leader".into()));
+                return Err(self.leader.borrow().refusal());
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }

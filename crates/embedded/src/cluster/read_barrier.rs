@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kvstore_storage::{EngineError, StoreError};
+use kvstore_storage::{EngineError, Reason, StoreError};
 use kvstore_types::encoding::{Reader as _, Writer as _};
 use openraft::ReadPolicy;
 use tokio::{
@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{introduction::Exclusion, leader::Leader, member::Member, messages::READ_INDEX, peers::Purpose, replica::Replica};
+use super::{leader::Leader, member::Member, messages::READ_INDEX, peers::Purpose, replica::Replica};
 use crate::{commit::queue::Refused, limits::LEADER_WAIT_MS_MAX, mutant};
 
 type Asking = oneshot::Sender<Result<(), StoreError>>;
@@ -46,8 +46,8 @@ impl ReadBarrier {
             return Ok(());
         }
         let (asking, settled) = oneshot::channel();
-        self.0.try_send(asking).map_err(|_| StoreError::Overloaded("too many reads wait for the cluster's leader"))?;
-        settled.await.unwrap_or(Err(StoreError::Stopping))
+        self.0.try_send(asking).map_err(|_| Reason::ReadQueueFull)?;
+        settled.await.unwrap_or(Err(Reason::ShuttingDown.into()))
     }
 }
 
@@ -57,10 +57,10 @@ impl<E: Replica> Member<E> {
         let (mut leader, mut writer) = (self.leader.subscribe(), self.writer.subscribe());
         let committed = loop {
             if self.stopping.is_cancelled() {
-                return Err(StoreError::Stopping);
+                return Err(Reason::ShuttingDown.into());
             }
             if self.is_removed() {
-                return Err(StoreError::Unavailable(Exclusion::Removed.to_string()));
+                return Err(Reason::NodeRemoved.into());
             }
             let at = leader.borrow_and_update().clone();
             writer.mark_unchanged();
@@ -73,7 +73,7 @@ impl<E: Replica> Member<E> {
                 break committed;
             }
             if Instant::now() >= deadline {
-                return Err(StoreError::Unavailable("the cluster has no leader".into()));
+                return Err(self.leader.borrow().refusal());
             }
             tokio::select! {
                 _ = leader.changed() => {}
@@ -83,7 +83,7 @@ impl<E: Replica> Member<E> {
         };
         let mut applied = self.state.applied();
         let reached = timeout_at(deadline, applied.wait_for(|applied| *applied >= committed)).await;
-        reached.map(drop).map_err(|_| StoreError::Unavailable("this node is behind the cluster".into()))
+        reached.map(drop).map_err(|_| Reason::NodeBehind.into())
     }
 
     async fn ask_read_index(&self, id: u64, url: &str) -> Option<u64> {

@@ -7,7 +7,9 @@ use std::{
 };
 
 use async_trait::async_trait;
-use kvstore_storage::{Budget, Capabilities, Checkpoint, Clock, Held, MembershipChange, Status, Store, StoreError, StoreState, metrics};
+use kvstore_storage::{
+    Budget, Capabilities, Checkpoint, Clock, Held, MembershipChange, Reason, Status, Store, StoreError, StoreState, metrics,
+};
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Revision, Timestamp, WriteBatch,
@@ -263,7 +265,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     fn changes_end(&self) -> Result<FeedCursor, StoreError> {
         let end = self.member.log.feed.end();
         // There is no history that a cursor could belong to.
-        if end.store == 0 { Err(StoreError::Unavailable("the cluster is not made yet".into())) } else { Ok(end) }
+        if end.store == 0 { Err(Reason::NoLeader.into()) } else { Ok(end) }
     }
 
     async fn read_changes(&self, query: FeedQuery, wait: Duration) -> Result<Held<FeedPage>, StoreError> {
@@ -338,9 +340,9 @@ impl<E: Replica> Store for ClusterStore<E> {
         let engine = Arc::clone(&member.engine);
         let flush = tokio::task::spawn_blocking(move || engine.flush());
         match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
-            Ok(Ok(flushed)) => flushed.map_err(|error| StoreError::Unavailable(error.to_string())),
-            Ok(Err(panicked)) => Err(StoreError::Unavailable(panicked.to_string())),
-            Err(_) => Err(StoreError::Unavailable("the last flush does not end".into())),
+            Ok(Ok(flushed)) => flushed.map_err(|error| Reason::StoreFailed.caused_by(error)),
+            Ok(Err(panicked)) => Err(Reason::StoreFailed.caused_by(panicked)),
+            Err(_) => Err(Reason::StoreFailed.caused_by("the last flush does not end")),
         }
     }
 

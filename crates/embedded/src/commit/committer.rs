@@ -14,7 +14,7 @@ use std::{
 };
 
 use kvstore_storage::{
-    EngineError, StoreError,
+    EngineError, Reason, StoreError,
     limits::{COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_WAIT_MS_MAX},
     metrics::CommitterMetrics,
 };
@@ -104,23 +104,23 @@ impl Committer {
     async fn wait<A>(&self, job: Job, mut answer: oneshot::Receiver<A>) -> Result<A, StoreError> {
         self.check_open()?;
         let mut place = self.queue.push(job).map_err(|refused| match refused {
-            Refused::Full => StoreError::Overloaded("too many writes are waiting"),
+            Refused::Full => StoreError::from(Reason::WriteQueueFull),
             Refused::Closed => self.refusal(),
         })?;
         let _waiting = self.metrics.waiting();
         // Whoever is refused while waiting gets an answer that says so: without any, the committer had taken the job.
-        let broke_off = |_| StoreError::Unknown("the committer stopped".into());
+        let broke_off = |_| Reason::StoreFailed.outcome_unknown("the committer stopped");
         match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut answer).await {
             Ok(answered) => {
                 place.leave();
                 return answered.map_err(broke_off);
             }
-            Err(_) if place.withdraw() => return Err(StoreError::Overloaded("the write waited too long for its turn")),
+            Err(_) if place.withdraw() => return Err(Reason::WriteQueueTimeout.into()),
             Err(_) => {}
         }
         match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), answer).await {
             Ok(answered) => answered.map_err(broke_off),
-            Err(_) => Err(StoreError::Unknown("the disk did not answer in time".into())),
+            Err(_) => Err(Reason::WriteStalled.outcome_unknown("the disk did not answer in time")),
         }
     }
 
@@ -130,8 +130,8 @@ impl Committer {
 
     fn refusal(&self) -> StoreError {
         match self.failure() {
-            Some(reason) => StoreError::Unavailable(reason),
-            None => StoreError::Stopping,
+            Some(reason) => Reason::StoreFailed.caused_by(reason),
+            None => Reason::ShuttingDown.into(),
         }
     }
 
@@ -187,7 +187,7 @@ impl Committer {
         let ended = timeout(Duration::from_millis(wait), failure.wait_for(|_| false)).await;
         ended.map(drop).map_err(|_| {
             drop(self.thread.lock().take());
-            StoreError::Unknown("a write that is under way does not end".into())
+            Reason::WriteStalled.outcome_unknown("a write that is under way does not end")
         })
     }
 
@@ -222,7 +222,7 @@ impl<E: Engine> Worker<E> {
         self.fail.send_replace(Some(reason.clone()));
         self.queue.close();
         while let Some(job) = self.queue.next() {
-            job.refuse(StoreError::Unavailable(reason.clone()));
+            job.refuse(Reason::StoreFailed.caused_by(&reason));
         }
     }
 

@@ -4,7 +4,7 @@ use std::{fs, sync::Arc, time::Duration};
 
 use kvstore_conformance::{EAGER, START};
 use kvstore_embedded::{ChangesKept, EmbeddedConfig, open_embedded, open_memory};
-use kvstore_storage::{ManualClock, Store, StoreError};
+use kvstore_storage::{ManualClock, RefusalClass, Store, StoreError};
 use kvstore_types::{ChangeEvent, FeedCursor, FeedQuery, Item, Key, Mutation, Projection, Value, WriteBatch};
 use tempfile::TempDir;
 
@@ -90,7 +90,7 @@ async fn listeners_that_wait_for_their_turn_miss_nothing_and_get_nothing_twice()
                     let query = FeedQuery { prefix: prefix.as_str().into(), limit: 5, ..after(place) };
                     let page = match store.read_changes(query, PATIENCE).await {
                         // There is no memory for it yet; a service asks again too.
-                        Err(StoreError::Overloaded(_)) => {
+                        Err(StoreError::Refused(refusal)) if refusal.class == RefusalClass::Overloaded => {
                             kvstore_testkit::pause().await;
                             continue;
                         }

@@ -7,7 +7,7 @@
 use std::{borrow::Cow, collections::HashMap, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
-use kvstore_storage::{StoreError, limits::COMMIT_WAIT_MS_MAX};
+use kvstore_storage::{Reason, StoreError, limits::COMMIT_WAIT_MS_MAX};
 use kvstore_types::{IdempotencyRecord, Revision, WriteBatch};
 use tokio::time::{error::Elapsed, timeout};
 use tokio_postgres::{Error, Row, error::SqlState, types::ToSql};
@@ -162,7 +162,9 @@ impl Shared {
             Err(fault) => return Err(undone(lease, fault).await),
         };
         let Some((written, clock)) = answer else {
-            return Err(Failure::Final(StoreError::Unknown("the database did not begin a transaction, and took what was in it".into())));
+            return Err(Failure::Final(
+                Reason::DatabaseUnavailable.outcome_unknown("the database did not begin a transaction, and took what was in it"),
+            ));
         };
         let wanted = (rows.len() + records.keys.len()) as u64;
         if written != wanted || self.is_too_late(plan, snapshot.server, clock.as_ref()).map_err(Failure::Final)? {
@@ -224,7 +226,7 @@ pub(super) async fn finish(mut lease: Lease) -> Result<(), Failure> {
 
 /// What the answer to a commit means.
 fn conclude(mut lease: Lease, warnings: usize, answer: Result<Result<(), Error>, Elapsed>) -> Result<(), Failure> {
-    let unknown = |reason: String| Failure::Final(StoreError::Unknown(reason));
+    let unknown = |reason: String| Failure::Final(Reason::DatabaseUnavailable.outcome_unknown(reason));
     match answer {
         Ok(Ok(())) if lease.warnings() == warnings => {
             lease.end();

@@ -3,7 +3,7 @@
 use std::error::Error as _;
 
 use deadpool::managed::{PoolError, TimeoutType};
-use kvstore_storage::StoreError;
+use kvstore_storage::{Reason, StoreError};
 use tokio_postgres::{Error, error::SqlState};
 
 use super::tls::refusal;
@@ -118,7 +118,7 @@ pub(super) fn is_conflict(error: &Error) -> bool {
 
 /// The error of a statement that certainly changed nothing that lasts.
 pub(super) fn not_applied(error: &Error) -> StoreError {
-    let Some(code) = error.code() else { return StoreError::Unavailable(told(error)) };
+    let Some(code) = error.code() else { return Reason::DatabaseUnavailable.caused_by(told(error)) };
     let unavailable = [
         SqlState::QUERY_CANCELED,
         SqlState::DISK_FULL,
@@ -128,11 +128,11 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         SqlState::INSUFFICIENT_PRIVILEGE,
     ];
     if is_read_only(error) {
-        StoreError::ReadOnly
+        Reason::DatabaseReadOnly.into()
     } else if is_conflict(error) {
-        StoreError::Overloaded("other writes change the same keys all the time")
+        Reason::Contention.into()
     } else if is_from_ending_server(code) || is_of_pooler(code) || unavailable.contains(code) {
-        StoreError::Unavailable(told(error))
+        Reason::DatabaseUnavailable.caused_by(told(error))
     } else {
         StoreError::Read(told(error))
     }
@@ -141,11 +141,11 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
 /// No connection could be had.
 pub(super) fn no_connection(error: PoolError<ConnectError>) -> StoreError {
     match error {
-        PoolError::Timeout(TimeoutType::Wait) => StoreError::Overloaded("all connections to the database are in use"),
-        PoolError::Timeout(_) => StoreError::Unavailable("the database does not answer".into()),
-        PoolError::Backend(error) => StoreError::Unavailable(error.to_string()),
-        PoolError::Closed => StoreError::Stopping,
-        PoolError::NoRuntimeSpecified | PoolError::PostCreateHook(_) => StoreError::Unavailable(error.to_string()),
+        PoolError::Timeout(TimeoutType::Wait) => Reason::DatabaseBusy.into(),
+        PoolError::Timeout(_) => Reason::DatabaseUnavailable.caused_by("the database does not answer"),
+        PoolError::Backend(error) => Reason::DatabaseUnavailable.caused_by(error),
+        PoolError::Closed => Reason::ShuttingDown.into(),
+        PoolError::NoRuntimeSpecified | PoolError::PostCreateHook(_) => Reason::DatabaseUnavailable.caused_by(error),
     }
 }
 
@@ -209,7 +209,7 @@ impl From<Fault> for Failure {
             Fault::Store(error) => Self::Final(error),
             fault if is_worth_another => Self::Again(fault.told()),
             fault => match fault.told() {
-                error @ (StoreError::Unavailable(_) | StoreError::ReadOnly) => Self::Final(error),
+                error @ StoreError::Refused(_) => Self::Final(error),
                 error => Self::Refused(error),
             },
         }
@@ -218,5 +218,5 @@ impl From<Fault> for Failure {
 
 /// Others wrote what it rests on.
 pub(super) fn conflict() -> Failure {
-    Failure::Again(StoreError::Overloaded("other writes change the same keys all the time"))
+    Failure::Again(Reason::Contention.into())
 }

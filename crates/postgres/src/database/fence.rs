@@ -1,7 +1,7 @@
 //! The fence of a cache before this store: its turns, each a transaction that holds the fence's row. A turn that opens reads the
 //! nodes' rows once it holds it, so a node that joins is either seen by it or sees the fence open.
 
-use kvstore_storage::{Agreement, Fence, FenceNode, NodeId, StoreError, Turn};
+use kvstore_storage::{Agreement, Fence, FenceNode, NodeId, Reason, StoreError, Turn};
 use tokio_postgres::Row;
 
 use super::{
@@ -38,7 +38,7 @@ impl Shared {
         let (fence, nodes) = lease.settle(answer).map_err(super::error::Fault::told)?;
         if lease.warnings() != warnings {
             // A standby did not confirm: after a failover the turn might not have been taken.
-            return Err(StoreError::Unavailable("the database did not confirm a turn at the fence".into()));
+            return Err(Reason::DatabaseUnavailable.caused_by("the database did not confirm a turn at the fence"));
         }
         lease.end();
         self.told(&fence, &nodes)

@@ -14,7 +14,7 @@ use deadpool::{
     Runtime,
     managed::{self, Metrics, Object, QueueMode, RecycleError, RecycleResult},
 };
-use kvstore_storage::StoreError;
+use kvstore_storage::{Reason, StoreError};
 use parking_lot::Mutex;
 use tokio::time::error::Elapsed;
 use tokio_postgres::{AsyncMessage, Client, Error, error::Severity, types::Type};
@@ -324,7 +324,7 @@ impl Lease {
             Err(_) => {
                 // Nobody must wait behind it.
                 self.must_close = true;
-                Err(Fault::Store(StoreError::Unavailable("the database did not answer in time".into())))
+                Err(Fault::Store(Reason::DatabaseUnavailable.caused_by("the database did not answer in time")))
             }
         }
     }

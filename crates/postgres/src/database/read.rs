@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
-use kvstore_storage::{Allowance, EngineError, Held, StoreError, ValueShare};
+use kvstore_storage::{Allowance, EngineError, Held, Reason, RefusalClass, StoreError, ValueShare};
 use kvstore_types::{Entry, Header, Key, Projection, Revision, Timestamp, limits::INLINE_VALUE_BYTES_MAX};
 use tokio_postgres::Row;
 
@@ -67,7 +67,7 @@ impl Shared {
             Seen::Absent => Ok(None),
             Seen::JustExpired => match self.read_once_free(key, &stored, projection).await {
                 // Nobody can write it. Where a write was under way when the database became read-only, it may still be seen later.
-                Err(StoreError::ReadOnly) => Ok(None),
+                Err(error) if error.refused_for() == Some(Reason::DatabaseReadOnly) => Ok(None),
                 read => read,
             },
         }
@@ -100,7 +100,7 @@ impl Shared {
                 return Ok(room.hold(keys.iter().map(|key| found.get(key).cloned()).collect()));
             }
         }
-        Err(StoreError::Overloaded("other writes change the same keys all the time"))
+        Err(Reason::Contention.into())
     }
 
     /// Reads the values that are missing still. `false` where one was changed since its header was read.
@@ -128,7 +128,7 @@ impl Shared {
         }
         match self.confirm_some(just_expired).await {
             // As for a single key: nobody can write them.
-            Err(StoreError::ReadOnly) => Ok(None),
+            Err(error) if error.refused_for() == Some(Reason::DatabaseReadOnly) => Ok(None),
             confirmed => confirmed,
         }
     }
@@ -143,7 +143,7 @@ impl Shared {
             }
             let changed = match self.find_changed(keys).await {
                 // A page can end before what is held.
-                Err(StoreError::Overloaded(_)) if confirmed > 0 => Some(0),
+                Err(StoreError::Refused(refusal)) if refusal.class == RefusalClass::Overloaded && confirmed > 0 => Some(0),
                 changed => changed?,
             };
             if let Some(place) = changed {

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{StoreError, ValueShare, hold_entry, limits::READ_WAIT_MS_MAX};
+use kvstore_storage::{Reason, StoreError, ValueShare, hold_entry, limits::READ_WAIT_MS_MAX};
 use kvstore_types::{Entry, Key, Projection};
 use tokio::{sync::oneshot, time::timeout};
 
@@ -24,10 +24,10 @@ pub(super) async fn read(shared: &Arc<Shared>, key: &Key) -> Result<Option<Entry
     if shared.reads.add(Waiter { key: key.clone(), reply })? {
         tokio::spawn(run(UnderWay { shared: Arc::clone(shared), has_ended: false }));
     }
-    let gone = |_| StoreError::Unavailable("the task that read it ended".into());
+    let gone = |_| Reason::StoreFailed.caused_by("the task that read it ended");
     // Its own statement has a deadline, but those before it in the queue have theirs too.
     let answer = timeout(Duration::from_millis(READ_WAIT_MS_MAX), answer).await;
-    let answer = answer.map_err(|_| StoreError::Unavailable("the database did not answer in time".into()))?;
+    let answer = answer.map_err(|_| Reason::DatabaseUnavailable.caused_by("the database did not answer in time"))?;
     match answer.map_err(gone)?? {
         BatchedRead::Read(entry) => Ok(entry.map(|entry| hold_entry(&shared.budget, entry)).transpose()?),
         BatchedRead::ReadAlone { value_len } => {

@@ -1,6 +1,6 @@
 //! `ReadQueue`: reads of single keys that wait for a statement, and how many statements are under way. It knows no SQL.
 
-use kvstore_storage::{StoreError, limits::READ_QUEUE_MAX};
+use kvstore_storage::{Reason, StoreError, limits::READ_QUEUE_MAX};
 use kvstore_types::{Entry, Key};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -36,7 +36,7 @@ impl ReadQueue {
     pub(super) fn add(&self, waiter: Waiter) -> Result<bool, StoreError> {
         let mut state = self.0.lock();
         if state.waiting.len() >= READ_QUEUE_MAX {
-            return Err(StoreError::Overloaded("too many reads are waiting"));
+            return Err(Reason::ReadQueueFull.into());
         }
         state.waiting.push(waiter);
         let is_crowded = state.waiting.len() >= state.running * (DATABASE_READ_GROUP_MAX / 4);

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{Allowance, Budget, Held, StoreError, limits::SCAN_TIME_MS_MAX};
+use kvstore_storage::{Allowance, Budget, Held, Reason, StoreError, limits::SCAN_TIME_MS_MAX};
 use kvstore_types::{
     Entry, Key, KeyFilter, Page, Projection, RangeQuery, Revision,
     limits::{KEY_CHARS_MAX, PAGE_ENTRIES_MAX},
@@ -50,7 +50,7 @@ impl Shared {
                 Err(fault) => return Err(fault.told()),
             }
         }
-        Err(StoreError::Overloaded("other writes change the same keys all the time"))
+        Err(Reason::Contention.into())
     }
 
     /// One attempt: `None` where nothing lies before a key that had just expired, and was changed meanwhile.

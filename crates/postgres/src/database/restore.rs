@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use kvstore_storage::{Cover, StoreError};
+use kvstore_storage::{Cover, Reason, StoreError};
 use kvstore_types::{Key, RestoreBatch, RestoreOutcome, Revision, evaluate_restore};
 use tokio_postgres::types::ToSql;
 
@@ -64,7 +64,7 @@ impl Shared {
         let (found, last, clock) = lease.settle(answer)?;
         let server = rows::number(&clock, 2).map_err(Failure::Final)?;
         if until < BootInstant::now() || cover.is_some_and(|cover| !cover.holds(server)) {
-            return Err(Failure::Final(StoreError::Overloaded("the database took too long to take the entries")));
+            return Err(Failure::Final(Reason::DatabaseBusy.into()));
         }
         let last = Revision(rows::column::<i64>(&last, 0).map_err(Failure::Final)?.unsigned_abs());
         let now = self.time.read(&clock, 0).map_err(Failure::Final)?.at;
@@ -106,5 +106,5 @@ async fn fill(lease: &mut Lease, rows: &[FinalRow<'_>], latest_arrival: i64, gre
     if lease.settle(answer)? == rows.len() as u64 {
         return Ok(());
     }
-    Err(Fault::Store(StoreError::Overloaded("other writes change the same keys all the time")))
+    Err(Fault::Store(Reason::Contention.into()))
 }

@@ -8,7 +8,7 @@ use std::{
 use async_trait::async_trait;
 use deadpool::managed::PoolError;
 use kvstore_storage::{
-    BackingStore, Capabilities, Checkpoint, Cover, Fence, Held, NodeId, OpenError, Status, Store, StoreError, StoreState, Turn,
+    BackingStore, Capabilities, Checkpoint, Cover, Fence, Held, NodeId, OpenError, Reason, Status, Store, StoreError, StoreState, Turn,
 };
 use kvstore_types::{Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, WriteBatch};
 use parking_lot::Mutex;
@@ -81,7 +81,7 @@ impl PostgresStore {
 
     async fn restore_in_task(&self, batch: Arc<RestoreBatch>, cover: Option<Box<dyn Cover>>) -> Result<RestoreOutcome, StoreError> {
         if self.queue.is_stopping() {
-            return Err(StoreError::Stopping);
+            return Err(Reason::ShuttingDown.into());
         }
         // A task of its own: a caller that goes away must not break off a commit.
         let (shared, until) = (Arc::clone(&self.shared), BootInstant::now().after(self.queue.write_max()));
@@ -92,7 +92,7 @@ impl PostgresStore {
             }
             restored
         });
-        restoring.await.map_err(|error| StoreError::Unknown(error.to_string()))?
+        restoring.await.map_err(|error| Reason::StoreFailed.outcome_unknown(error))?
     }
 }
 

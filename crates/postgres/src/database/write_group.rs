@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{Cover, StoreError};
+use kvstore_storage::{Cover, Reason, StoreError};
 use kvstore_types::{Outcome, WriteBatch};
 use tokio::sync::oneshot;
 
@@ -98,12 +98,12 @@ fn in_time(shared: &Shared, group: Vec<Member>) -> Vec<Member> {
     let (in_time, late): (Vec<_>, Vec<_>) = group.into_iter().partition(|member| !member.is_late() && member.holds(server));
     let (late, uncovered): (Vec<_>, Vec<_>) = late.into_iter().partition(Member::is_late);
     refuse(late, &too_late());
-    refuse(uncovered, &StoreError::Unavailable("the database was restarted or failed over before the write was made".into()));
+    refuse(uncovered, &Reason::DatabaseUnavailable.caused_by("the database was restarted or failed over before the write was made"));
     in_time
 }
 
 fn too_late() -> StoreError {
-    StoreError::Overloaded("the database took too long to take the write")
+    Reason::DatabaseBusy.into()
 }
 
 fn answer(group: Vec<Member>, outcomes: Vec<Option<Outcome>>) -> Vec<Member> {

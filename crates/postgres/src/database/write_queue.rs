@@ -14,7 +14,7 @@ use std::{
 
 use foldhash::{HashSet, HashSetExt};
 use kvstore_storage::{
-    Cover, StoreError,
+    Cover, Reason, StoreError,
     limits::{COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_BATCHES_MAX, QUEUE_WAIT_MS_MAX},
     metrics::CommitterMetrics,
 };
@@ -86,9 +86,9 @@ impl Queue {
     /// Queues a batch and waits for its outcome.
     pub(super) async fn submit(&self, batch: Arc<WriteBatch>, cover: Option<Box<dyn Cover>>) -> Written {
         if self.is_stopping() {
-            return Err(StoreError::Stopping);
+            return Err(Reason::ShuttingDown.into());
         }
-        let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| StoreError::Overloaded("too many writes are waiting"))?;
+        let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| Reason::WriteQueueFull)?;
         let claim = Arc::new(Claim::default());
         let (reply, answer) = oneshot::channel();
         let weight = batch.weight();
@@ -98,7 +98,7 @@ impl Queue {
             claim: Arc::clone(&claim),
             _place: place,
         };
-        self.jobs.send(pending).map_err(|_| StoreError::Stopping)?;
+        self.jobs.send(pending).map_err(|_| Reason::ShuttingDown)?;
         self.metrics.queued(1.0);
         let withdraw = WithdrawOnDrop { claim, metrics: &self.metrics };
         wait(answer, &withdraw.claim).await
@@ -131,18 +131,18 @@ impl Queue {
 async fn wait(mut answer: oneshot::Receiver<Written>, claim: &Claim) -> Written {
     match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut answer).await {
         Ok(answered) => return answered.unwrap_or_else(|_| Err(gone(claim))),
-        Err(_) if claim.withdraw() => return Err(StoreError::Overloaded("the write waited too long for its turn")),
+        Err(_) if claim.withdraw() => return Err(Reason::WriteQueueTimeout.into()),
         Err(_) => {}
     }
     match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), answer).await {
         Ok(answered) => answered.unwrap_or_else(|_| Err(gone(claim))),
-        Err(_) => Err(StoreError::Unknown("the database did not answer in time".into())),
+        Err(_) => Err(Reason::DatabaseUnavailable.outcome_unknown("the database did not answer in time")),
     }
 }
 
 /// What is left to say where nobody answers any more.
 fn gone(claim: &Claim) -> StoreError {
-    if claim.is_taken() { StoreError::Unknown("the task that wrote it ended".into()) } else { StoreError::Stopping }
+    if claim.is_taken() { Reason::StoreFailed.outcome_unknown("the task that wrote it ended") } else { Reason::ShuttingDown.into() }
 }
 
 /// What batches may share: keys, and idempotency keys.

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use kvstore_storage::{BackingStore, Cover, Fence, StoreError, Turn};
+use kvstore_storage::{BackingStore, Cover, Fence, Reason, StoreError, Turn};
 use kvstore_types::Key;
 use parking_lot::Mutex;
 
@@ -73,9 +73,9 @@ impl WriteGuard {
         let fence = match tokio::time::timeout(limit, self.backing_store.fence(self.names.node, &turn)).await {
             Ok(Ok(fence)) => fence,
             // A turn is no write of a caller's: whether it was taken or not, taking it again is safe.
-            Ok(Err(StoreError::Unknown(why))) => return Err(StoreError::Unavailable(why)),
+            Ok(Err(StoreError::Unknown(why))) => return Err(why.reason.caused_by(why.cause.unwrap_or_default())),
             Ok(Err(error)) => return Err(error),
-            Err(_) => return Err(StoreError::Unavailable("the fence of the cache could not be reached in time".into())),
+            Err(_) => return Err(Reason::DatabaseUnavailable.caused_by("the fence of the cache could not be reached in time")),
         };
         let is_other_server = self.fencing.reach(fence.server);
         if is_other_server {
@@ -134,13 +134,13 @@ impl WriteGuard {
                 self.take(Turn::Beat { agreed: self.fencing.agreement() }).await?;
             }
         }
-        Err(StoreError::Unavailable("the database changes all the time".into()))
+        Err(Reason::DatabaseUnavailable.caused_by("the database changes all the time"))
     }
 
     /// The turn of one for all. Where the backing store does not answer, those who wait must not ask one after the other.
     async fn one(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, StoreError> {
         let waited = tokio::time::timeout(Duration::from_millis(CACHE_FENCE_TURN_MS_MAX), self.closing.lock()).await;
-        waited.map_err(|_| StoreError::Unavailable("the fence of the cache could not be reached in time".into()))
+        waited.map_err(|_| Reason::DatabaseUnavailable.caused_by("the fence of the cache could not be reached in time"))
     }
 
     /// Brings a write of these keys under cover. Only after that may it reach the backing store.

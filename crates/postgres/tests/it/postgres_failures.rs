@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_postgres::{PostgresConfig, open_postgres};
-use kvstore_storage::{Store, StoreError, StoreState};
+use kvstore_storage::{Reason, Store, StoreError, StoreState};
 use kvstore_testkit::{Postgres, PostgresOptions, Proxy, Syncing};
 use kvstore_types::{Consistency, IdempotencyKey, Item, Key, Mutation, Outcome, Projection, WriteBatch};
 use tokio::{
@@ -98,7 +98,7 @@ fn a_database_that_was_killed_loses_nothing_and_needs_no_restart_of_ours() {
             assert!(store.probe().await.is_err_and(|error| error.is_retryable()), "the probe of a database that is away");
             assert_eq!(store.status().state, StoreState::Unreachable);
             let refused = store.write(put("refused", "x")).await.expect_err("a refusal");
-            assert!(matches!(refused, StoreError::Unavailable(_)), "{refused}");
+            assert_eq!(refused.refused_for(), Some(Reason::DatabaseUnavailable), "{refused}");
             let server = Arc::clone(&postgres);
             tokio::task::spawn_blocking(move || server.start_again()).await.expect("a task").expect("a start");
             comes_back(&*store, &format!("back-{round}")).await;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use kvstore_postgres::{PostgresConfig, open_postgres};
-use kvstore_storage::{OpenError, Store, StoreError};
+use kvstore_storage::{OpenError, RefusalClass, Store, StoreError};
 use kvstore_testkit::Postgres;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls};
@@ -64,7 +64,10 @@ fn writes_that_were_given_up_are_not_applied_when_their_rows_come_free() {
         let writes: Vec<_> = writes.into_iter().map(|(batch, store)| tokio::spawn(async move { store.write(batch).await })).collect();
         for write in writes {
             let error = write.await.expect("a task").expect_err("its row is held");
-            assert!(matches!(error, StoreError::Overloaded(_)), "a write that was not applied got {error}");
+            assert!(
+                matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
+                "a write that was not applied got {error}"
+            );
         }
         held.commit().await.expect("the end of the lock");
         // What was still under way would have gone before this.
@@ -147,7 +150,10 @@ fn a_statement_that_arrives_too_late_writes_nothing() {
         passes(&direct, SHORT * 2).await;
         mode.store(FORWARD, Ordering::SeqCst);
         let error = write.await.expect("a task").expect_err("it came too late");
-        assert!(matches!(error, StoreError::Overloaded(_)), "a write that was not applied got {error}");
+        assert!(
+            matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
+            "a write that was not applied got {error}"
+        );
         assert_eq!(value(&*other, "late").await.expect("a read"), None);
         store.write(put("late", "in time")).await.expect("an answer");
         assert_eq!(value(&*other, "late").await.expect("a read").as_deref(), Some("in time"));

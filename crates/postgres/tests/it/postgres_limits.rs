@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::join_all;
 use kvstore_postgres::{PostgresConfig, open_postgres};
-use kvstore_storage::{OpenError, StoreError, StoreState};
+use kvstore_storage::{OpenError, Reason, StoreState};
 use kvstore_testkit::{Postgres, PostgresOptions};
 use kvstore_types::{Item, Mutation, Ttl, WriteBatch};
 use tokio::{net::TcpListener, time::timeout};
@@ -95,7 +95,7 @@ fn a_read_only_primary_serves_reads_and_refuses_writes_as_not_applied() {
             });
             expired.await.expect("it expires");
             let refused = store.write(put("k", "w")).await.expect_err("a refusal");
-            assert!(matches!(refused, StoreError::ReadOnly) && refused.is_not_applied(), "{refused}");
+            assert_eq!(refused.refused_for(), Some(Reason::DatabaseReadOnly), "{refused}");
             becomes(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
             set("off");
             becomes(&*store, StoreState::Ready, Duration::from_secs(10)).await;

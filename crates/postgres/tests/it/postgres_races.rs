@@ -9,7 +9,7 @@ use std::sync::{
 use bytes::Bytes;
 use kvstore_conformance::START;
 use kvstore_postgres::{Pooling, PostgresConfig, open_postgres_at};
-use kvstore_storage::{ManualClock, StoreError};
+use kvstore_storage::{ManualClock, RefusalClass, StoreError};
 use kvstore_testkit::Postgres;
 use kvstore_types::{Consistency, Item, KeyRange, Mutation, Outcome, Projection, RangeQuery, Ttl, WriteBatch};
 use tokio::time::timeout;
@@ -84,9 +84,15 @@ fn a_held_row_keeps_a_read_through_a_pooler_no_longer_than_its_limit() {
         holder.batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due' FOR UPDATE").await.expect("a held row");
         // Whoever just cancels it after the longest wait says that the database did not answer.
         let error = value(&*store, "due").await.expect_err("the row is held");
-        assert!(matches!(error, StoreError::Overloaded(_)), "a read of a held row got {error}");
+        assert!(
+            matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
+            "a read of a held row got {error}"
+        );
         let error = store.read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable).await.expect_err("the row is held");
-        assert!(matches!(error, StoreError::Overloaded(_)), "a page with a held row got {error}");
+        assert!(
+            matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
+            "a page with a held row got {error}"
+        );
         holder.batch_execute("ROLLBACK").await.expect("an end");
         assert_eq!(value(&*store, "due").await.expect("a read"), None);
     });
@@ -238,6 +244,6 @@ fn a_page_ends_before_expired_keys_of_which_one_is_held() {
         assert!(before.entries.is_empty(), "{before:?}");
         assert_eq!(before.next.as_ref().map(|key| key.as_str()), Some("due-1999"), "the last that was confirmed");
         let error = page(true).await.expect_err("it is among the first that must be confirmed");
-        assert!(matches!(error, StoreError::Overloaded(_)), "{error}");
+        assert!(matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded), "{error}");
     });
 }

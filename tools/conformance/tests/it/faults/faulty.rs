@@ -12,7 +12,7 @@ use std::{
 use async_trait::async_trait;
 use kvstore_conformance::{Fixture, START, Stop};
 use kvstore_embedded::open_memory;
-use kvstore_storage::{Budget, Checkpoint, Held, ManualClock, Status, Store, StoreError};
+use kvstore_storage::{Budget, Checkpoint, Held, ManualClock, Reason, Status, Store, StoreError};
 use kvstore_types::{
     Applied, Condition, Consistency, Entry, Header, Item, Key, Kind, Mutation, Outcome, Page, Projection, RangeQuery, RestoreBatch,
     RestoreOutcome, Revision, WriteBatch,
@@ -393,7 +393,7 @@ impl Store for Faulty {
             return Ok(outcome);
         }
         let outcome = match self.write_spoilt(&batch).await {
-            Err(error) if self.has(Fault::CallsRefusalsUnknown) => return Err(StoreError::Unknown(error.to_string())),
+            Err(error) if self.has(Fault::CallsRefusalsUnknown) => return Err(Reason::StoreFailed.outcome_unknown(error)),
             outcome => outcome?,
         };
         self.remember(&batch, &outcome).await;
