@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use http::{HeaderMap, Uri, Version, header};
 
 use crate::{
+    host_pattern::{HostPattern, has_wildcard, split_port},
     options::ApiOptions,
     problem::{Kind, Problem},
 };
@@ -13,8 +14,7 @@ use crate::{
 /// The hosts that this server answers for.
 #[derive(Debug)]
 pub(crate) struct Hosts {
-    /// Names in lower case, some with a port.
-    names: Vec<String>,
+    patterns: Vec<HostPattern>,
     /// The server listens on every address of the machine, so that any address may be its own. An address can't be rebound.
     any_address: bool,
     any_name: bool,
@@ -25,9 +25,9 @@ impl Hosts {
         let listen = options.listen.ip();
         let own = if listen.is_ipv6() { format!("[{listen}]") } else { listen.to_string() };
         let node = options.node_url.parse::<Uri>().ok().and_then(|url| url.authority().map(|authority| authority.host().to_owned()));
-        let names = options.allowed_hosts.iter().cloned().chain([own]).chain(node);
-        let any_name = options.token.is_some() || options.allowed_hosts.iter().any(|name| name.trim() == "*");
-        Self { names: names.map(|name| name.trim().to_ascii_lowercase()).collect(), any_address: listen.is_unspecified(), any_name }
+        let mut patterns = HostPattern::parse_all("allowed_hosts", &options.allowed_hosts);
+        patterns.extend([own].into_iter().chain(node).filter_map(|host| HostPattern::parse(&host)));
+        Self { patterns, any_address: listen.is_unspecified(), any_name: options.token.is_some() || has_wildcard(&options.allowed_hosts) }
     }
 
     /// Checks `Host` and the target's authority.
@@ -58,7 +58,8 @@ impl Hosts {
 
     /// Whether a host is one of them.
     pub(crate) fn admits(&self, host: &str) -> bool {
-        let Some(name) = without_port(host) else { return false };
+        let is_number = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
+        let Some((name, port)) = split_port(host).filter(|(_, port)| port.is_none_or(is_number)) else { return false };
         if self.any_name {
             return true;
         }
@@ -66,16 +67,8 @@ impl Hosts {
         if name.eq_ignore_ascii_case("localhost") || address.is_some_and(|address| address.is_loopback() || self.any_address) {
             return true;
         }
-        self.names.iter().any(|allowed| allowed.eq_ignore_ascii_case(name) || allowed.eq_ignore_ascii_case(host))
+        self.patterns.iter().any(|pattern| pattern.matches_host(name, port))
     }
-}
-
-/// The host less its port; `None` where it is malformed.
-fn without_port(host: &str) -> Option<&str> {
-    let end = if host.starts_with('[') { host.find(']')? + 1 } else { host.find(':').unwrap_or(host.len()) };
-    let (name, port) = host.split_at_checked(end)?;
-    let port_fits = port.is_empty() || port.strip_prefix(':').is_some_and(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
-    (!name.is_empty() && port_fits).then_some(name)
 }
 
 fn address(name: &str) -> Option<IpAddr> {

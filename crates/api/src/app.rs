@@ -198,9 +198,9 @@ async fn guarded(api: &Shared, exchange: &Exchange, route: Result<Operation, NoR
     if is_guarded && api.options.token.is_none() {
         api.origins.check(request.headers())?;
     }
-    let caller = match &route {
-        Ok(operation) if operation.is_open() => Arc::clone(Caller::unrestricted()),
-        _ => api.caller_of(&mut request)?,
+    let (caller, link) = match &route {
+        Ok(operation) if operation.is_open() => (Arc::clone(Caller::unrestricted()), None),
+        _ => api.caller_of(&mut request, exchange.operation)?,
     };
     if let Some(logged) = &exchange.logged {
         let _ = logged.caller.set(Arc::clone(&caller));
@@ -218,7 +218,11 @@ async fn guarded(api: &Shared, exchange: &Exchange, route: Result<Operation, NoR
     })?;
     let admitted = operation.can_be_shed().then(|| api.service.admission().admit()).transpose();
     let _admitted = admitted.map_err(|error| Problem::from(error).close())?;
-    views::call(&api.of(&caller), operation, request).await
+    let mut response = views::call(&api.of(&caller), operation, request).await?;
+    if let Some(link) = link {
+        link.add_headers(&mut response);
+    }
+    Ok(response)
 }
 
 /// Whether the body has another transfer coding than `chunked`: hyper looks at the last one alone.

@@ -1,19 +1,17 @@
-//! Authentication: from what a request carries to its caller: a bearer token in `Authorization`, or a signature in the URL (`links.rs` of the
-//! service tier).
+//! Authentication: from what a request carries to its caller: a bearer token in `Authorization`, or a signature in the URL (`link.rs`).
 
 use std::sync::Arc;
 
 use axum::extract::Request;
-use http::{HeaderValue, Method, Uri, header};
+use http::{HeaderValue, Method, header};
 use kvstore_service::{Caller, Reason, Unauthenticated};
 
 use crate::{
+    link::{self, Link},
+    operation::Operation,
     problem::{Kind, Problem},
     state::Shared,
 };
-
-/// The parameter that holds a link's signature. It comes last.
-pub(crate) const LINK: &str = "link=";
 
 impl Shared {
     /// The caller that a header names, by its bearer token.
@@ -21,37 +19,46 @@ impl Shared {
     /// # Errors
     /// 401, or 503 where the tokens can't be read now.
     pub(crate) fn caller(&self, authorization: Option<&[u8]>) -> Result<Arc<Caller>, Problem> {
-        let (scheme, token) = authorization.unwrap_or_default().split_at_checked(7).unwrap_or_default();
-        let token = Some(token).filter(|token| scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty());
-        self.service.known_tokens().caller(token).map_err(unauthorized)
+        self.service.known_tokens().caller(bearer_token(authorization)).map_err(unauthorized)
     }
 
-    /// The caller of a request. One that came by a signed link has it taken out of its URL.
+    /// The caller of a request, and the link that it came by, whose parameters are taken out of its URL.
     ///
     /// # Errors
     /// As for [`Self::caller`].
-    pub(crate) fn caller_of(&self, request: &mut Request) -> Result<Arc<Caller>, Problem> {
-        let Some((target, signature)) = signed(request.uri()) else {
-            return self.caller(request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes));
-        };
-        let is_read = request.method() == Method::GET || request.method() == Method::HEAD;
-        let needs_none = !self.service.known_tokens().has_own();
-        let caller = if needs_none { self.caller(None).ok() } else { self.service.caller_of_link(target, signature) };
-        let (Some(caller), Ok(uri)) = (caller.filter(|_| is_read), target.parse()) else {
-            let detail = "The link has expired, or its token was revoked, or it is for another request; ask for a new one.";
-            return Err(Problem::new(Kind::Unauthorized, detail));
-        };
-        *request.uri_mut() = uri;
-        Ok(caller)
+    pub(crate) fn caller_of(&self, request: &mut Request, operation: Operation) -> Result<(Arc<Caller>, Option<Link>), Problem> {
+        let uri = request.uri().path_and_query().map_or("", |uri| uri.as_str());
+        if let Some((target, signature)) = link::split_last(uri, link::SIGNATURE) {
+            let (caller, link) = self.caller_of_link(request.method(), target, signature)?;
+            *request.uri_mut() = link.uri.clone();
+            return Ok((caller, Some(link)));
+        }
+        let token = bearer_token(request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes));
+        let caller = self.service.known_tokens().caller(token).or_else(|why| match (why, operation, token) {
+            (Unauthenticated::Unread, Operation::Metrics, Some(token)) => self.service.scraper(token).ok_or(why),
+            _ => Err(why),
+        });
+        Ok((caller.map_err(unauthorized)?, None))
+    }
+
+    fn caller_of_link(&self, method: &Method, target: &str, signature: &str) -> Result<(Arc<Caller>, Link), Problem> {
+        let tokens = self.service.known_tokens();
+        let is_verified = tokens.has_own();
+        let caller = if is_verified { self.service.caller_of_link(&link::spellings(target), signature) } else { tokens.caller(None) };
+        match (caller, Link::parse(target, is_verified)) {
+            (Ok(caller), Some(link)) if method == Method::GET || method == Method::HEAD => Ok((caller, link)),
+            (Err(Unauthenticated::Unread), _) => Err(unauthorized(Unauthenticated::Unread)),
+            _ => {
+                let detail = "The link has expired, or its token was revoked, or it is for another request; ask for a new one.";
+                Err(Problem::new(Kind::Unauthorized, detail))
+            }
+        }
     }
 }
 
-/// What a link is signed for, and its signature.
-fn signed(uri: &Uri) -> Option<(&str, &str)> {
-    let last = uri.query()?.rsplit('&').next()?;
-    let signature = last.strip_prefix(LINK)?;
-    let target = uri.path_and_query()?.as_str().strip_suffix(last)?;
-    Some((target.strip_suffix(['?', '&'])?, signature))
+fn bearer_token(authorization: Option<&[u8]>) -> Option<&[u8]> {
+    let (scheme, token) = authorization?.split_at_checked(7)?;
+    (scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty()).then_some(token)
 }
 
 fn unauthorized(why: Unauthenticated) -> Problem {
@@ -67,25 +74,4 @@ fn unauthorized(why: Unauthenticated) -> Problem {
     };
     let problem = Problem::new(Kind::Unauthorized, detail);
     problem.header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"kvstore\""))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_signature_is_the_last_parameter() {
-        for (target, found) in [
-            ("/a?link=x.1.y", Some(("/a", "x.1.y"))),
-            ("/a?b=c&link=x", Some(("/a?b=c", "x"))),
-            ("/a?b=link=x", None),
-            ("/a?link=x&b=c", None),
-            ("/link=x", None),
-            ("/a&link=x/", None),
-            ("/a&link=x?b=c", None),
-            ("/a", None),
-        ] {
-            assert_eq!(signed(&Uri::from_static(target)), found, "{target}");
-        }
-    }
 }

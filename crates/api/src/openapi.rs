@@ -38,6 +38,7 @@ macro_rules! define {
             components(schemas(crate::serializers::schemas::Problem)),
             tags(
                 (name = "values", description = "Reading and writing"),
+                (name = "access", description = "Tokens and signed links"),
                 (name = "operation", description = "Running a node"),
                 (name = "documents", description = "This document, and pages to read it"),
             ),
@@ -66,7 +67,7 @@ struct Token;
 impl Modify for Token {
     fn modify(&self, model: &mut Model) {
         let components = model.components.get_or_insert_with(Default::default);
-        let description = "The server's token (`KVSTORE_TOKEN`). A server without one takes every request.";
+        let description = "The server's token (`KVSTORE_TOKEN`), or one made with it. A server without one takes every request.";
         let scheme = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(description)).build();
         components.add_security_scheme("token", SecurityScheme::Http(scheme));
     }

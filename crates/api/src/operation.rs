@@ -69,6 +69,7 @@ macro_rules! with_operations {
             ReadTokens   read_tokens   Unshed    [GET "/kv-store/v1/tokens/", HEAD "/kv-store/v1/tokens/"]   [BadQuery, TokensUnfit, Unavailable]
             CreateToken  create_token  Unshed    [POST "/kv-store/v1/tokens/"]                               [BadQuery, BadJson, BadItems, MediaType, TokensUnfit, Unavailable]
             RevokeToken  revoke_token  Unshed    [DELETE "/kv-store/v1/tokens/{name}/"]                      [BadQuery, TokensUnfit, TokenNotFound, Unavailable]
+            ReadAccess   read_access   Unshed    [GET "/kv-store/v1/access/", HEAD "/kv-store/v1/access/"]   [BadQuery, Unavailable]
             CreateLink   create_link   Unshed    [POST "/kv-store/v1/links/"]                                [BadQuery, BadJson, BadItems, MediaType]
             Leads        leads         Probe     [GET "/kv-store/v1/health/leader/", HEAD "/kv-store/v1/health/leader/"] []
             Livez        livez         Probe     [GET "/livez", HEAD "/livez"]                               []

@@ -3,26 +3,37 @@
 //! A browser sends a simple request for whichever page asks it to, and only keeps the answer from that page. So a write is refused
 //! where a page of another origin had it sent. Where a token is needed the token is the protection: browsers do not add it by themselves.
 
+use std::time::Duration;
+
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use tower_http::cors::{AllowOrigin, CorsLayer};
 
-use crate::problem::{Kind, Problem};
+use crate::{
+    host_pattern::{HostPattern, has_wildcard},
+    problem::{Kind, Problem},
+};
+
+/// How long a browser may keep the answer to a preflight request; Chromium keeps none for longer.
+const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(7_200);
 
 /// Fetch Metadata (W3C). Browsers leave it out on plain HTTP to anything but loopback.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The origins whose pages may call the API.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Origins {
-    allowed: Vec<HeaderValue>,
+    patterns: Vec<HostPattern>,
+    /// The opaque origin, of local files and sandboxed frames.
+    allows_null: bool,
     allows_all: bool,
 }
 
 impl Origins {
     pub(crate) fn new(origins: &[String]) -> Self {
         Self {
-            allowed: origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok()).collect(),
-            allows_all: origins.iter().any(|origin| origin == "*"),
+            patterns: HostPattern::parse_all("cors_origins", origins),
+            allows_null: origins.iter().any(|origin| origin == "null"),
+            allows_all: has_wildcard(origins),
         }
     }
 
@@ -37,19 +48,25 @@ impl Origins {
             Some(site) => site == "same-origin" || site == "none",
             None => origin.is_none_or(|origin| is_at_host(origin, headers.get(header::HOST))),
         };
-        if is_own || self.allows_all || origin.is_some_and(|origin| self.allowed.contains(origin)) {
+        if is_own || self.allows_all || origin.is_some_and(|origin| self.allows(origin)) {
             return Ok(());
         }
         let detail = "A page of another origin sent this request; allow the origin with KVSTORE_CORS_ORIGINS, or set KVSTORE_TOKEN.";
         Err(Problem::new(Kind::CrossOrigin, detail).close())
     }
 
+    fn allows(&self, origin: &HeaderValue) -> bool {
+        let origin = origin.to_str().unwrap_or_default();
+        (self.allows_null && origin == "null") || self.patterns.iter().any(|pattern| pattern.matches_origin(origin))
+    }
+
     /// CORS for these origins; none means off.
     pub(crate) fn cors(&self) -> Option<CorsLayer> {
-        if self.allowed.is_empty() {
+        if self.patterns.is_empty() && !self.allows_all && !self.allows_null {
             return None;
         }
-        let allowed = if self.allows_all { AllowOrigin::any() } else { AllowOrigin::list(self.allowed.iter().cloned()) };
+        let origins = self.clone();
+        let allowed = if self.allows_all { AllowOrigin::any() } else { AllowOrigin::predicate(move |origin, _| origins.allows(origin)) };
         let request_headers = [
             "authorization",
             "content-type",
@@ -67,6 +84,7 @@ impl Origins {
         ];
         let answer_headers = [
             "accept-ranges",
+            "content-disposition",
             "content-range",
             "etag",
             "location",
@@ -81,6 +99,7 @@ impl Origins {
         Some(
             CorsLayer::new()
                 .allow_origin(allowed)
+                .max_age(PREFLIGHT_MAX_AGE)
                 .allow_methods([Method::GET, Method::HEAD, Method::PUT, Method::PATCH, Method::POST, Method::DELETE])
                 .allow_headers(request_headers.map(HeaderName::from_static))
                 .expose_headers(answer_headers.map(HeaderName::from_static)),

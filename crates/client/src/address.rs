@@ -134,6 +134,11 @@ impl Address {
         self.one_of("tokens", name)
     }
 
+    /// The caller's own rights.
+    pub(crate) fn access(&self) -> String {
+        self.one_of("access", "")
+    }
+
     fn one_of(&self, collection: &str, id: &str) -> String {
         let id = utf8_percent_encode(id, ENCODED);
         let mut url = format!("{}/kv-store/v1/{collection}/{id}", self.0);

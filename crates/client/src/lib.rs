@@ -52,4 +52,4 @@ pub use put::{PutAnswer, PutOptions};
 pub use raw_pages::{PageEntry, PageValue, RawEntries, RawPage, RawValues};
 pub use reqwest::Upgraded;
 pub use restore::RestoreAnswer;
-pub use tokens::{NewToken, Token};
+pub use tokens::{Access, Grant, NewToken, Token};

@@ -114,7 +114,7 @@ impl Engine for MemoryEngine {
 
     fn get(&self, key: &Key, projection: Projection, now: Timestamp, _tier: ReadTier) -> Result<Option<Entry>, EngineError> {
         let Some(mut entry) = self.contents.read().get(key, projection, now) else { return Ok(None) };
-        let share = ValueShare::take(&self.budget, value_len(&entry))?;
+        let share = ValueShare::take(&self.budget, key, value_len(&entry))?;
         entry.value = entry.value.map(|value| share.hold(value));
         Ok(Some(entry))
     }

@@ -28,6 +28,8 @@ pub(crate) struct Reads<E: Engine> {
     scans: ReaderThreads,
     /// For listeners that are behind.
     changes: ReaderThreads,
+    /// For the access document: tokens are refused if its read waits long behind those of clients.
+    tokens: ReaderThreads,
     read_hits: MemoryHitRate,
     scan_hits: MemoryHitRate,
 }
@@ -37,7 +39,8 @@ impl<E: Engine> Reads<E> {
     pub(crate) fn start(engine: Arc<E>) -> std::io::Result<Self> {
         let (reads, scans) = (ReaderThreads::start("reader", READ_THREADS)?, ReaderThreads::start("scanner", SCAN_THREADS)?);
         let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
-        Ok(Self { engine, reads, scans, changes, read_hits: MemoryHitRate::default(), scan_hits: MemoryHitRate::default() })
+        let tokens = ReaderThreads::start("tokens", 1)?;
+        Ok(Self { engine, reads, scans, changes, tokens, read_hits: MemoryHitRate::default(), scan_hits: MemoryHitRate::default() })
     }
 
     /// Runs a read of single keys where it need not wait.
@@ -78,8 +81,8 @@ impl<E: Engine> Reads<E> {
     pub(crate) async fn read(&self, key: &Key, projection: Projection, now: Timestamp) -> Result<Option<Entry>, StoreError> {
         match self.read_from_memory(|tier| self.engine.get(key, projection, now, tier)) {
             Err(EngineError::WouldBlock) => {
-                let key = key.clone();
-                self.read_from_disk(&self.reads, value_bytes, move |engine| engine.get(&key, projection, now, ReadTier::Disk)).await
+                let (key, readers) = (key.clone(), if key.is_of_access_document() { &self.tokens } else { &self.reads });
+                self.read_from_disk(readers, value_bytes, move |engine| engine.get(&key, projection, now, ReadTier::Disk)).await
             }
             near => near.map_err(StoreError::from),
         }

@@ -10,21 +10,25 @@ use std::{
 
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use kvstore_storage::Reason;
-use kvstore_types::{Key, KeyRange};
+use kvstore_types::{Key, KeyRange, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Right, ServiceError};
+use crate::{Grant, Right, ServiceError, TokenRecord};
 
-/// The name of the server's own token, and of whoever needs none.
+/// The name of the server's own token, and of callers where no token is needed.
 pub(crate) const OF_SERVER: &str = "-";
+/// Prefixes that a refusal lists.
+const LISTED_PREFIXES_MAX: usize = 5;
 
 /// An identity with its rights.
 #[derive(Debug)]
 pub struct Caller {
     name: Box<str>,
+    grants: Vec<Grant>,
+    /// The rights of all grants, as bits.
     rights: u8,
-    /// What the keys that it may use begin with; `None` is no restriction.
-    prefixes: Option<Box<[Box<str>]>>,
+    expires_at: Option<Timestamp>,
+    requests_per_second: Option<NonZeroU32>,
     rate: Option<DefaultDirectRateLimiter>,
     /// For each request: asking the token for it would take a lock.
     has_ended: AtomicBool,
@@ -41,16 +45,21 @@ impl Caller {
 
     /// One that may do everything until its token is another one.
     pub(crate) fn with_all_rights() -> Self {
-        Self::new(OF_SERVER, &Right::ALL, &[], None)
+        Self::new(OF_SERVER, vec![Grant::unscoped(&Right::ALL)], None)
     }
 
-    /// Has these rights, over keys with one of these prefixes. No prefix is no restriction.
-    #[must_use]
-    pub fn new(name: &str, rights: &[Right], prefixes: &[Box<str>], requests_per_second: Option<NonZeroU32>) -> Self {
+    /// The bearer of a token, with these grants.
+    pub(crate) fn of_token(record: &TokenRecord, grants: Vec<Grant>) -> Self {
+        Self { expires_at: record.expires_at(), ..Self::new(&record.name, grants, record.requests_per_second) }
+    }
+
+    fn new(name: &str, grants: Vec<Grant>, requests_per_second: Option<NonZeroU32>) -> Self {
         Self {
             name: name.into(),
-            rights: rights.iter().fold(0, |all, right| all | *right as u8),
-            prefixes: (!prefixes.is_empty()).then(|| prefixes.into()),
+            rights: grants.iter().flat_map(|grant| &grant.rights).fold(0, |all, right| all | *right as u8),
+            grants,
+            expires_at: None,
+            requests_per_second,
             rate: requests_per_second.map(|rate| RateLimiter::direct(Quota::per_second(rate))),
             has_ended: AtomicBool::new(false),
             ended: CancellationToken::new(),
@@ -61,6 +70,24 @@ impl Caller {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Its rights, with the keys that they cover.
+    #[must_use]
+    pub fn grants(&self) -> &[Grant] {
+        &self.grants
+    }
+
+    /// The expiry of its token.
+    #[must_use]
+    pub const fn expires_at(&self) -> Option<Timestamp> {
+        self.expires_at
+    }
+
+    /// The rate limit of its token at each node.
+    #[must_use]
+    pub const fn requests_per_second(&self) -> Option<NonZeroU32> {
+        self.requests_per_second
     }
 
     /// Whether it has a right, over some keys at least.
@@ -108,7 +135,7 @@ impl Caller {
 
     /// Whether it may see what is stored under a key.
     pub(crate) fn may_read(&self, key: &Key) -> bool {
-        self.check_key(Right::Read, key).is_ok()
+        !self.has_ended() && self.covers(Right::Read, |prefix| key.as_str().starts_with(prefix))
     }
 
     /// Checks a right over one key.
@@ -119,19 +146,37 @@ impl Caller {
     /// Checks a right over all keys of a range.
     pub(crate) fn check_range(&self, right: Right, range: &KeyRange) -> Result<(), ServiceError> {
         let keys = || match range.lower_text() {
-            "\u{1}" => "some keys of a range that begins with the first one".to_owned(),
-            text => format!("some keys of the range that begins at {text:?}"),
+            "\u{1}" => "a range without a prefix".to_owned(),
+            text => format!("a part of the range from {text:?}"),
         };
         self.check_keys(right, keys, |prefix| range.lies_within(prefix))
     }
 
     fn check_keys(&self, right: Right, keys: impl FnOnce() -> String, holds: impl Fn(&str) -> bool) -> Result<(), ServiceError> {
         self.check(right)?;
-        match &self.prefixes {
-            None => Ok(()),
-            Some(prefixes) if prefixes.iter().any(|prefix| holds(prefix)) => Ok(()),
-            Some(_) => Err(ServiceError::Forbidden { right, keys: keys().into() }),
+        if self.covers(right, holds) {
+            return Ok(());
         }
+        let keys = format!("{}; the token may {} only keys that begin with {}", keys(), right.name(), self.listed_prefixes(right));
+        Err(ServiceError::Forbidden { right, keys: keys.into() })
+    }
+
+    fn covers(&self, right: Right, holds: impl Fn(&str) -> bool) -> bool {
+        self.grants_with(right).any(|grant| grant.prefixes.is_empty() || grant.prefixes.iter().any(|prefix| holds(prefix)))
+    }
+
+    fn grants_with(&self, right: Right) -> impl Iterator<Item = &Grant> {
+        self.grants.iter().filter(move |grant| grant.rights.contains(&right))
+    }
+
+    /// The prefixes of a right, for a message.
+    fn listed_prefixes(&self, right: Right) -> String {
+        let mut prefixes = self.grants_with(right).flat_map(|grant| &grant.prefixes);
+        let mut listed: Vec<_> = prefixes.by_ref().take(LISTED_PREFIXES_MAX).map(|prefix| format!("{prefix:?}")).collect();
+        if let more @ 1.. = prefixes.count() {
+            listed.push(format!("{more} more"));
+        }
+        listed.join(" or ")
     }
 }
 
@@ -143,10 +188,14 @@ mod tests {
         Key::new(text).expect("a key")
     }
 
+    fn reading(prefixes: &[&str]) -> Grant {
+        Grant { rights: vec![Right::Read], prefixes: prefixes.iter().copied().map(Into::into).collect() }
+    }
+
     #[test]
     fn a_right_holds_for_the_keys_under_its_prefixes() {
-        let caller = Caller::new("a", &[Right::Read], &["todo:".into(), "user:1/".into()], None);
-        let all = Caller::new("a", &[Right::Read], &[], None);
+        let caller = Caller::new("a", vec![reading(&["todo:", "user:1/"])], None);
+        let all = Caller::new("a", vec![reading(&[])], None);
         for (text, allowed) in [("todo:", true), ("todo:1", true), ("user:1/a", true), ("user:1", false), ("tod", false), ("z", false)] {
             assert_eq!(caller.check_key(Right::Read, &key(text)).is_ok(), allowed, "{text}");
             assert!(all.check_key(Right::Read, &key(text)).is_ok(), "{text}");
@@ -157,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_range_is_allowed_where_all_of_it_is() {
-        let caller = Caller::new("a", &[Right::Read], &["todo:".into()], None);
+        let caller = Caller::new("a", vec![reading(&["todo:"])], None);
         let range = |start: &str, end: &str, prefix: &str| {
             let key = |text: &str| (!text.is_empty()).then(|| key(text));
             KeyRange::new(key(start), key(end), Some(prefix)).expect("a range")

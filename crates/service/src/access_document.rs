@@ -5,7 +5,7 @@ use std::{collections::HashSet, num::NonZeroU32};
 use kvstore_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::Right;
+use crate::Grant;
 
 /// What this version writes. One that a later version has made may ask for what this one can't enforce.
 const FORMAT: u32 = 1;
@@ -15,11 +15,11 @@ const FORMAT: u32 = 1;
 pub struct TokenRecord {
     /// Tells it from others.
     pub name: String,
-    /// What its bearer may do.
-    pub rights: Vec<Right>,
-    /// What the keys begin with that it is good for; none is all keys.
-    #[serde(default)]
-    pub prefixes: Vec<Box<str>>,
+    /// Stored as `rights` and `prefixes`, which is all that a version without grants reads: it allows less, never more.
+    #[serde(flatten)]
+    first_grant: Grant,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    further_grants: Vec<Grant>,
     /// When it was made, in microseconds since 1970.
     created_at: i64,
     /// When it ends, likewise.
@@ -32,10 +32,18 @@ pub struct TokenRecord {
 
 impl TokenRecord {
     pub(crate) fn new(token: NewToken, now: Timestamp, hash: String) -> Self {
-        let NewToken { name, rights, prefixes, ttl_seconds, requests_per_second } = token;
+        let NewToken { name, grants, ttl_seconds, requests_per_second } = token;
         let micros = |seconds: u64| i64::try_from(seconds.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
         let expires_at = ttl_seconds.map(|seconds| now.as_micros().saturating_add(micros(seconds)));
-        Self { name, rights, prefixes, created_at: now.as_micros(), expires_at, requests_per_second, hash }
+        let mut grants = grants.into_iter();
+        let (first_grant, further_grants) = (grants.next().unwrap_or_default(), grants.collect());
+        Self { name, first_grant, further_grants, created_at: now.as_micros(), expires_at, requests_per_second, hash }
+    }
+
+    /// What its bearer may do: one grant or more.
+    #[must_use]
+    pub fn grants(&self) -> Vec<Grant> {
+        std::iter::once(&self.first_grant).chain(&self.further_grants).cloned().collect()
     }
 
     /// When it was made.
@@ -61,9 +69,7 @@ pub struct NewToken {
     /// 1 to 64 letters, digits, hyphens and underscores.
     pub name: String,
     /// What its bearer may do.
-    pub rights: Vec<Right>,
-    /// What the keys begin with that it is good for; none is all keys.
-    pub prefixes: Vec<Box<str>>,
+    pub grants: Vec<Grant>,
     /// After so long it ends.
     pub ttl_seconds: Option<u64>,
     /// The rate that each node allows.
@@ -106,11 +112,23 @@ impl AccessDocument {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Right;
+
+    #[test]
+    fn the_first_grant_is_stored_where_earlier_versions_read_it() {
+        let earlier = r#"{"name":"a","rights":["read"],"prefixes":["team/"],"created_at":0,"expires_at":null,"requests_per_second":null,"hash":"00"}"#;
+        let mut record: TokenRecord = serde_json::from_str(earlier).expect("a record");
+        assert_eq!(record.grants(), [Grant { rights: vec![Right::Read], prefixes: vec!["team/".into()] }]);
+        assert_eq!(serde_json::to_string(&record).expect("JSON"), earlier);
+        record.further_grants.push(Grant::unscoped(&[Right::Write]));
+        let stored = serde_json::to_string(&record).expect("JSON");
+        assert_eq!(stored.replace(r#""further_grants":[{"rights":["write"],"prefixes":[]}],"#, ""), earlier);
+    }
 
     #[test]
     fn what_a_later_version_wrote_is_no_document() {
         let new =
-            NewToken { name: "a".into(), rights: vec![Right::Read], prefixes: Vec::new(), ttl_seconds: Some(1), requests_per_second: None };
+            NewToken { name: "a".into(), grants: vec![Grant::unscoped(&[Right::Read])], ttl_seconds: Some(1), requests_per_second: None };
         let token = TokenRecord::new(new, Timestamp::from_micros(5), "00".into());
         assert!(token.is_valid_at(Timestamp::from_micros(1_000_004)) && !token.is_valid_at(Timestamp::from_micros(1_000_005)));
         let document = AccessDocument { format: FORMAT, tokens: vec![token.clone()] };

@@ -34,7 +34,7 @@ pub enum ServiceError {
     Forbidden {
         /// The right.
         right: Right,
-        /// Which keys; empty where it is about none.
+        /// Which keys, and the prefixes that are allowed; empty where it is about none.
         keys: Box<str>,
     },
     /// The tokens can't be changed so.

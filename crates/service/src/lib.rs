@@ -12,6 +12,7 @@ mod changes;
 mod delete_range;
 mod delete_value;
 mod error;
+mod grant;
 mod health;
 mod limits;
 mod links;
@@ -44,6 +45,7 @@ pub use changes::{ChangesPage, ChangesQuery, Listener};
 pub use delete_range::DeletedRange;
 pub use delete_value::{DeleteAnswer, DeleteValue};
 pub use error::ServiceError;
+pub use grant::Grant;
 pub use health::Health;
 pub use kvstore_storage::{
     Budget, ClusterStatus, Held, MemberRole, MemberStatus, MembershipChange, Reason, Refusal, RefusalClass, Reservation, Shortage, Status,

@@ -4,25 +4,37 @@ use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::Reason;
 use kvstore_types::{Condition, Consistency, Expiry, Item, Key, Mutation, Projection, WriteBatch};
+use tokio::{sync::MutexGuard, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    NewToken, Right, Service, ServiceError, Session, TokenRecord, access_document::AccessDocument, limits::TOKENS_MAX, service::Written,
-    tokens::KNOWN_FOR,
+    Caller, NewToken, Right, Service, ServiceError, Session, TokenRecord, access_document::AccessDocument, limits::TOKENS_MAX,
+    service::Written, tokens::KNOWN_FOR,
 };
 
 /// From one look at the document to the next.
 const LOOK_INTERVAL: Duration = Duration::from_millis(1_500);
+/// The same at a node that is not ready until a look succeeds.
+const STARTUP_LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a request waits for others that list or change tokens.
+const ADMINISTRATION_WAIT_MAX: Duration = Duration::from_secs(20);
 /// How often a change is tried that others come before.
 const ATTEMPTS_MAX: u32 = 20;
 
 impl Session<'_> {
+    /// The caller, which needs no right to see its own.
+    #[must_use]
+    pub const fn access(&self) -> &Caller {
+        self.caller
+    }
+
     /// All tokens, without what their bearers send.
     ///
     /// # Errors
     /// The caller may not know them, or the store failed.
     pub async fn tokens(&self) -> Result<Vec<TokenRecord>, ServiceError> {
         self.caller.check(Right::Admin)?;
+        let _administration = self.lock_administration().await?;
         Ok(self.read_document(Consistency::Linearizable).await?.0.tokens)
     }
 
@@ -51,7 +63,8 @@ impl Session<'_> {
             Ok(())
         })
         .await?;
-        tracing::info!(by = self.caller.name(), token = record.name, rights = ?record.rights, "a token was made");
+        let rights: Vec<_> = record.grants().into_iter().flat_map(|grant| grant.rights).collect();
+        tracing::info!(by = self.caller.name(), token = record.name, ?rights, "a token was made");
         Ok((record, secret))
     }
 
@@ -76,6 +89,7 @@ impl Session<'_> {
     }
 
     async fn change_document(&self, mut change: impl FnMut(&mut AccessDocument) -> Result<(), ServiceError>) -> Result<(), ServiceError> {
+        let _administration = self.lock_administration().await?;
         for _ in 0..ATTEMPTS_MAX {
             let (before, condition) = self.read_document(Consistency::Linearizable).await?;
             let mut document = before.clone();
@@ -96,6 +110,17 @@ impl Session<'_> {
 }
 
 impl Service {
+    /// While the tokens can't be read: a caller for the metrics alone, if this token had that right when they last could.
+    #[must_use]
+    pub fn scraper(&self, token: &[u8]) -> Option<Arc<Caller>> {
+        self.known_tokens().scraper(token, self.now())
+    }
+
+    async fn lock_administration(&self) -> Result<MutexGuard<'_, ()>, ServiceError> {
+        let locked = timeout(ADMINISTRATION_WAIT_MAX, self.known_tokens().administration.lock()).await;
+        locked.map_err(|_| Reason::TooManyRequests.into())
+    }
+
     /// The document, and the condition that it still is.
     async fn read_document(&self, consistency: Consistency) -> Result<(AccessDocument, Condition), ServiceError> {
         let entry = self.store.read(&Key::of_access_document(), Projection::Full, consistency).await?;
@@ -108,10 +133,11 @@ impl Service {
         Ok((document, Condition::Revision(entry.header.revision)))
     }
 
-    /// Reads the tokens, or takes note that they can't be read.
+    /// Reads the tokens, or takes note that they can't be read. Tokens from a stale read are good for the metrics alone.
     pub async fn learn_tokens(&self, consistency: Consistency) {
         let _turn = self.known_tokens().turn.lock().await;
-        match tokio::time::timeout(KNOWN_FOR - LOOK_INTERVAL, self.read_document(consistency)).await {
+        match timeout(KNOWN_FOR - LOOK_INTERVAL, self.read_document(consistency)).await {
+            Ok(Ok((document, _))) if consistency == Consistency::Stale => self.known_tokens().learn_stale(&document, self.now()),
             Ok(Ok((document, _))) => self.known_tokens().learn(&document, self.now()),
             _ => self.known_tokens().lose_sight(),
         }
@@ -121,9 +147,14 @@ impl Service {
     pub async fn keep_tokens(self, stop: CancellationToken) {
         loop {
             self.learn_tokens(Consistency::Linearizable).await;
+            // A node of a cluster may have applied more of its log since the start, or since it was cut off.
+            if self.store.capabilities().store_wide_order && !self.known_tokens().is_current() {
+                self.learn_tokens(Consistency::Stale).await;
+            }
+            let interval = if self.known_tokens().is_unconfirmed() { STARTUP_LOOK_INTERVAL } else { LOOK_INTERVAL };
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOOK_INTERVAL) => {}
+                () = tokio::time::sleep(interval) => {}
             }
         }
     }

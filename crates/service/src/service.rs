@@ -87,8 +87,9 @@ impl Service {
         Self { clock, ..self }
     }
 
+    /// The time that tokens and links expire by: the system clock with its corrections, on which all nodes agree.
     pub(crate) fn now(&self) -> Timestamp {
-        self.clock.now()
+        self.clock.wall()
     }
 
     /// The limits in force.

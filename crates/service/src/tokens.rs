@@ -1,7 +1,8 @@
 //! Tokens: from what a request carries to its caller, and what this node knows of the access document.
 //!
 //! Each node reads the document every moment. So a token that was revoked at one node is refused by all within [`KNOWN_FOR`]; a node that
-//! could not read the document for so long takes the server's own token alone.
+//! could not read the document for so long takes the server's own token alone. The exception is `/metrics`, which matters most
+//! then: tokens with that right keep it, by the last copy of the document that the node has.
 
 use std::{
     collections::HashMap,
@@ -18,7 +19,7 @@ use kvstore_types::Timestamp;
 use tokio::sync::Mutex;
 
 use crate::{
-    Caller,
+    Caller, Grant, Right,
     access::OF_SERVER,
     access_document::{AccessDocument, TokenRecord},
 };
@@ -46,30 +47,48 @@ pub enum Unauthenticated {
 /// The tokens that are good at this node.
 #[derive(Debug, Default)]
 pub struct Tokens {
-    own: ArcSwapOption<Own>,
-    known: ArcSwap<Known>,
+    own: ArcSwapOption<OwnToken>,
+    known: ArcSwap<TokenTable>,
     /// Held from reading or changing the document until it is known here: what was read first must not count last.
     pub(crate) turn: Mutex<()>,
+    /// Held by a request that lists or changes tokens. The document is read outside the memory budget, so its copies are bounded here.
+    pub(crate) administration: Mutex<()>,
     /// Grows whenever a token may have lost or changed its rights.
     generation: AtomicU64,
 }
 
 /// The server's own token, which has all rights.
 #[derive(Debug)]
-struct Own {
+struct OwnToken {
     hash: Hash,
     caller: Arc<Caller>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct TokenTable {
     by_hash: HashMap<[u8; 32], (TokenRecord, Arc<Caller>)>,
+    /// While `is_unread`: the tokens that had the right `metrics`, with that right alone.
+    scrapers: HashMap<[u8; 32], Arc<Caller>>,
     /// The store has tokens, good or not.
     are_there: bool,
-    /// When the document was read. Before the first time nobody has asked for that.
+    /// When the document was read; `None` before the first read, and while `is_unread`.
     read_at: Option<Instant>,
     /// What is there can't be read.
     is_unread: bool,
+    /// Since the start only this node's own copy was read, which may lack revocations.
+    is_unconfirmed: bool,
+}
+
+impl TokenTable {
+    /// The table of a node that can't tell which of these tokens are revoked.
+    fn outdated<'a>(records: impl Iterator<Item = &'a TokenRecord>) -> Self {
+        let scraper = |record: &TokenRecord| {
+            let caller = Caller::of_token(record, vec![Grant::unscoped(&[Right::Metrics])]);
+            Some((*Hash::from_hex(&record.hash).ok()?.as_bytes(), Arc::new(caller)))
+        };
+        let scrapers = records.filter(|record| record.grants().iter().any(|grant| grant.rights.contains(&Right::Metrics)));
+        Self { scrapers: scrapers.filter_map(scraper).collect(), are_there: true, is_unread: true, ..Self::default() }
+    }
 }
 
 impl Tokens {
@@ -79,7 +98,7 @@ impl Tokens {
         if self.own.load().as_ref().is_some_and(|own| own.hash == hash) {
             return;
         }
-        let before = self.own.swap(Some(Arc::new(Own { hash, caller: Arc::new(Caller::with_all_rights()) })));
+        let before = self.own.swap(Some(Arc::new(OwnToken { hash, caller: Arc::new(Caller::with_all_rights()) })));
         self.generation.fetch_add(1, Ordering::Release);
         if let Some(before) = before {
             before.caller.end();
@@ -92,10 +111,22 @@ impl Tokens {
         self.own.load().is_some()
     }
 
-    /// Whether somebody can be let in: without a token of its own, the server has to know that the store has none.
+    /// Whether the node is ready for callers. It has to have confirmed the store's tokens once; without a token of its own, it has to
+    /// know that the store has none.
     #[must_use]
     pub fn can_admit(&self) -> bool {
-        self.has_own() || !self.known.load().is_unread
+        let known = self.known.load();
+        !known.is_unconfirmed && (self.has_own() || !known.is_unread)
+    }
+
+    /// Whether only this node's own copy of the document was read since the start.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.known.load().is_unconfirmed
+    }
+
+    /// Whether the document was read within [`KNOWN_FOR`].
+    pub(crate) fn is_current(&self) -> bool {
+        self.known.load().read_at.is_some_and(|at| at.elapsed() <= KNOWN_FOR)
     }
 
     /// Whether the store has any.
@@ -120,8 +151,8 @@ impl Tokens {
         let (own, known) = (self.own.load(), self.known.load());
         let Some(own) = &*own else {
             return match &**known {
-                Known { is_unread: true, .. } => Err(Unauthenticated::Unread),
-                Known { are_there: true, .. } => Err(Unauthenticated::NotConfigured),
+                TokenTable { is_unread: true, .. } => Err(Unauthenticated::Unread),
+                TokenTable { are_there: true, .. } => Err(Unauthenticated::NotConfigured),
                 _ => Ok(Arc::clone(Caller::unrestricted())),
             };
         };
@@ -134,15 +165,23 @@ impl Tokens {
         caller.cloned().ok_or(if known.is_unread { Unauthenticated::Unread } else { Unauthenticated::Unknown })
     }
 
+    /// A caller for the metrics alone, where [`Self::caller`] says [`Unauthenticated::Unread`].
+    pub(crate) fn scraper(&self, token: &[u8], now: Timestamp) -> Option<Arc<Caller>> {
+        let caller = self.known.load().scrapers.get(blake3::hash(token).as_bytes()).cloned();
+        caller.filter(|caller| self.has_own() && caller.expires_at().is_none_or(|end| end > now))
+    }
+
     /// The key that signs the links of a caller, and the caller, by its name.
-    pub(crate) fn signer(&self, name: &str) -> Option<([u8; 32], Arc<Caller>)> {
-        let own = self.own.load_full()?;
+    pub(crate) fn signer(&self, name: &str) -> Result<([u8; 32], Arc<Caller>), Unauthenticated> {
+        self.forget_if_old();
+        let own = self.own.load_full().ok_or(Unauthenticated::NotConfigured)?;
         if name == OF_SERVER {
-            return Some((*own.hash.as_bytes(), Arc::clone(&own.caller)));
+            return Ok((*own.hash.as_bytes(), Arc::clone(&own.caller)));
         }
         let known = self.known.load();
-        let (hash, (_, caller)) = known.by_hash.iter().find(|(_, (record, _))| record.name == name)?;
-        (!caller.has_ended()).then(|| (*blake3::keyed_hash(own.hash.as_bytes(), hash).as_bytes(), Arc::clone(caller)))
+        let found = known.by_hash.iter().find(|(_, (record, caller))| record.name == name && !caller.has_ended());
+        let (hash, (_, caller)) = found.ok_or(if known.is_unread { Unauthenticated::Unread } else { Unauthenticated::Unknown })?;
+        Ok((*blake3::keyed_hash(own.hash.as_bytes(), hash).as_bytes(), Arc::clone(caller)))
     }
 
     /// Takes note of the document. A token that is not in it any more, or has other rights now, ends for those who use it.
@@ -150,46 +189,60 @@ impl Tokens {
         while !self.learn_after(&self.known.load_full(), document, now) {}
     }
 
-    fn learn_after(&self, before: &Arc<Known>, document: &AccessDocument, now: Timestamp) -> bool {
-        let mut known = Known { are_there: !document.tokens.is_empty(), read_at: Some(Instant::now()), ..Known::default() };
+    fn learn_after(&self, before: &Arc<TokenTable>, document: &AccessDocument, now: Timestamp) -> bool {
+        let mut known = TokenTable { are_there: !document.tokens.is_empty(), read_at: Some(Instant::now()), ..TokenTable::default() };
         for record in document.tokens.iter().filter(|record| record.is_valid_at(now)) {
             let Ok(hash) = Hash::from_hex(&record.hash) else { continue };
             let same = before.by_hash.get(hash.as_bytes()).filter(|(known, _)| known == record);
-            let new = || Arc::new(Caller::new(&record.name, &record.rights, &record.prefixes, record.requests_per_second));
+            let new = || Arc::new(Caller::of_token(record, record.grants()));
             let caller = same.map_or_else(new, |(_, caller)| Arc::clone(caller));
             known.by_hash.insert(*hash.as_bytes(), (record.clone(), caller));
         }
         self.replace(before, known)
     }
 
+    /// Takes note of this node's own copy of the document, which may be outdated: its tokens may read the metrics and nothing else.
+    pub(crate) fn learn_stale(&self, document: &AccessDocument, now: Timestamp) {
+        let before = self.known.load_full();
+        let is_first = before.read_at.is_none() && !before.are_there;
+        if is_first && document.tokens.is_empty() {
+            self.learn(document, now);
+        } else if before.is_unread || (!before.are_there && !document.tokens.is_empty()) {
+            let is_unconfirmed = is_first || before.is_unconfirmed;
+            self.replace(&before, TokenTable { is_unconfirmed, ..TokenTable::outdated(document.tokens.iter()) });
+        }
+    }
+
     /// Takes note that the document can't be read. What was read a short time ago still counts.
     pub(crate) fn lose_sight(&self) {
         let known = self.known.load_full();
         if known.read_at.is_none() && !known.is_unread {
-            self.replace(&known, Known { is_unread: true, ..Known::default() });
+            self.replace(&known, TokenTable { is_unread: true, ..TokenTable::default() });
         }
         self.forget_if_old();
     }
 
-    /// Forgets tokens that were read too long ago. Also whoever uses them looks: a process that was stopped goes on with requests first.
+    /// Forgets tokens that were read too long ago. Each use checks too: a process that was stopped goes on with requests first.
     fn forget_if_old(&self) {
         let known = self.known.load();
         // A store without tokens is open to all, and stays so while it can't be read.
         if !known.are_there || known.read_at.is_none_or(|at| at.elapsed() <= KNOWN_FOR) {
             return;
         }
-        if self.replace(&known, Known { is_unread: true, are_there: true, ..Known::default() }) {
-            tracing::warn!("the tokens of the store can't be read: until they can, this node takes KVSTORE_TOKEN alone");
+        if self.replace(&known, TokenTable::outdated(known.by_hash.values().map(|(record, _)| record))) {
+            tracing::warn!(
+                "the tokens of the store can't be read: until they can, this node takes KVSTORE_TOKEN, and others for /metrics alone"
+            );
         }
     }
 
     /// Replaces what was known before; `false` where that is known no more.
-    fn replace(&self, before: &Arc<Known>, known: Known) -> bool {
+    fn replace(&self, before: &Arc<TokenTable>, known: TokenTable) -> bool {
         let known = Arc::new(known);
         if !Arc::ptr_eq(&self.known.compare_and_swap(before, Arc::clone(&known)), before) {
             return false;
         }
-        let is_open = |known: &Known| !known.is_unread && !known.are_there;
+        let is_open = |known: &TokenTable| !known.is_unread && !known.are_there;
         if is_open(before) != is_open(&known) {
             self.generation.fetch_add(1, Ordering::Release);
         }
@@ -206,12 +259,16 @@ impl Tokens {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{NewToken, Right};
+    use crate::NewToken;
 
     fn document(tokens: &[(&str, Right)]) -> AccessDocument {
         let record = |(name, right): &(&str, Right)| {
-            let new =
-                NewToken { name: (*name).into(), rights: vec![*right], prefixes: vec![], ttl_seconds: Some(10), requests_per_second: None };
+            let new = NewToken {
+                name: (*name).into(),
+                grants: vec![Grant::unscoped(&[*right])],
+                ttl_seconds: Some(10),
+                requests_per_second: None,
+            };
             TokenRecord::new(new, Timestamp::ZERO, blake3::hash(name.as_bytes()).to_hex().to_string())
         };
         AccessDocument { tokens: tokens.iter().map(record).collect(), ..AccessDocument::default() }
@@ -233,6 +290,19 @@ mod tests {
         tokens.learn(&document(&[("a", Right::Read)]), Timestamp::from_micros(10_000_000));
         assert!(a.has_ended(), "its time is over");
         assert_eq!(tokens.caller(Some(b"a")).err(), Some(Unauthenticated::Unknown));
+    }
+
+    #[test]
+    fn an_unconfirmed_copy_allows_the_metrics_alone() {
+        let (tokens, copy) = (Tokens::default(), document(&[("a", Right::Read), ("m", Right::Metrics)]));
+        tokens.set_own("own");
+        tokens.learn_stale(&copy, Timestamp::ZERO);
+        assert_eq!((tokens.caller(Some(b"a")).err(), tokens.can_admit()), (Some(Unauthenticated::Unread), false));
+        assert!(tokens.scraper(b"m", Timestamp::ZERO).is_some() && tokens.scraper(b"a", Timestamp::ZERO).is_none());
+        assert!(tokens.scraper(b"m", Timestamp::from_micros(10_000_000)).is_none(), "it has expired");
+        tokens.learn(&document(&[("a", Right::Read)]), Timestamp::ZERO);
+        tokens.learn_stale(&copy, Timestamp::ZERO);
+        assert!(tokens.can_admit() && tokens.scraper(b"m", Timestamp::ZERO).is_none(), "a confirmed document outranks the copy");
     }
 
     #[test]

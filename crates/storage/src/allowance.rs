@@ -111,10 +111,12 @@ fn most(budget: &Budget) -> u64 {
 pub struct ValueShare(Option<Reservation>);
 
 impl ValueShare {
+    /// The access document takes none: slow clients that use the budget up must not keep a node from checking tokens.
+    ///
     /// # Errors
     /// [`EngineError::NoRoom`].
-    pub fn take(budget: &Budget, value_len: u64) -> Result<Self, EngineError> {
-        if value_len <= INLINE_VALUE_BYTES_MAX as u64 {
+    pub fn take(budget: &Budget, key: &Key, value_len: u64) -> Result<Self, EngineError> {
+        if value_len <= INLINE_VALUE_BYTES_MAX as u64 || key.is_of_access_document() {
             return Ok(Self(None));
         }
         // It is there twice while it is copied out of the engine.
@@ -132,7 +134,7 @@ impl ValueShare {
 /// An entry that was read from a store which tells no size before: its value holds its share from here on.
 pub fn hold_entry(budget: &Budget, mut entry: Entry) -> Result<Entry, EngineError> {
     if let Some(value) = entry.value.take() {
-        entry.value = Some(ValueShare::take(budget, value.len() as u64)?.hold(value));
+        entry.value = Some(ValueShare::take(budget, &entry.key, value.len() as u64)?.hold(value));
     }
     Ok(entry)
 }

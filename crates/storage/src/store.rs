@@ -19,7 +19,7 @@ pub const NO_CHANGES: StoreError =
 /// What it reads is in the memory budget from before it is read until the last handle to it is dropped.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
-    /// Reads one key. A value over 4 KiB holds its own share of the budget.
+    /// Reads one key. A value over 4 KiB holds its own share of the budget, except the access document.
     ///
     /// # Errors
     /// See [`StoreError`].

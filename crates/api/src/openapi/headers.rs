@@ -67,7 +67,7 @@ fn of_answer(route: &Route, status: u16) -> Vec<&'static str> {
         (is_problem || is_kv, &["Vary"]),
         (is_problem || !is_kv, &["X-Content-Type-Options"]),
         (status == 401, &["WWW-Authenticate"]),
-        (status == 503, &["Retry-After"]),
+        (matches!(status, 429 | 503), &["Retry-After"]),
         (status == 415, &["Accept-Encoding"]),
         (route.method == Method::PATCH && status == 415, &["Accept-Patch"]),
         // The key of a write is known before anything can go wrong but what every operation has in common.

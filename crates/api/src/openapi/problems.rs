@@ -143,7 +143,7 @@ const fn detail(kind: Kind) -> &'static str {
         Kind::BadItems            => "The body has 2 faults; see errors.",
         Kind::BadCondition        => "If-Match takes * or one ETag as this server gives it, like \"42\".",
         Kind::Unauthorized        => "Send a token as \"Authorization: Bearer <token>\".",
-        Kind::Forbidden           => "The right write is missing for \"user:1\".",
+        Kind::Forbidden           => "The right write is missing for \"user:1\"; the token may write only keys that begin with \"todo:\".",
         Kind::CrossOrigin         => "A page of another origin sent this request; allow the origin with KVSTORE_CORS_ORIGINS, or set KVSTORE_TOKEN.",
         Kind::UnknownPath         => "There is nothing at this path; keys are at /kv-store/v1/kv/<key>/.",
         Kind::KeyNotFound         => "The key does not exist, or it has expired.",

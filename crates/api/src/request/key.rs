@@ -14,7 +14,7 @@ use crate::{
 pub(crate) const KV_KEY: HeaderName = HeaderName::from_static("kv-key");
 
 /// All but the unreserved characters of RFC 3986.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+pub(crate) const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The key that a request is about, and its query parameters (of which `key` is known only where the path names none).
 ///

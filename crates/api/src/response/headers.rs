@@ -8,6 +8,9 @@ use kvstore_types::{Header, Revision};
 use super::Response;
 use crate::request::accept::Form;
 
+/// Which sites may embed an answer.
+pub(crate) const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const KV_APPLIED_REVISION: HeaderName = HeaderName::from_static("kv-applied-revision");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");

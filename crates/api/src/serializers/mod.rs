@@ -4,6 +4,7 @@ pub(crate) mod batch_items;
 pub(crate) mod entry;
 pub(crate) mod examples;
 pub(crate) mod given_ttl;
+pub(crate) mod grants;
 pub(crate) mod json;
 pub(crate) mod parameters;
 pub(crate) mod patch_body;

@@ -86,7 +86,8 @@ pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response,
         };
         let mut response = headers::kv(StatusCode::OK, Body::from_stream(events(listener, first)));
         response.extensions_mut().insert(Endless);
-        headers::no_store(response.headers_mut());
+        // A proxy that compresses would hold events back until its buffer is full.
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
         // Or nginx would collect events before it passes them on.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));

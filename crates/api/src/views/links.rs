@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use super::tokens::{answer, document};
 use crate::{
-    authentication::LINK,
+    link::{self, FILENAME, SIGNATURE},
     operation::BASE,
     problem::{Faults, Kind, Problem},
     response::Response,
@@ -18,6 +18,8 @@ use crate::{
 const TTL_SECONDS_DEFAULT: u32 = 3_600;
 /// The longest time.
 const TTL_SECONDS_MAX: u32 = 31 * 86_400;
+/// Bytes of a file name, as most file systems limit them.
+const FILENAME_BYTES_MAX: usize = 255;
 
 /// A link to make.
 #[derive(Deserialize, ToSchema)]
@@ -28,6 +30,9 @@ pub(crate) struct LinkBody {
     path: String,
     /// Seconds for which it is good, up to 31 days.
     ttl: Option<u32>,
+    /// The name that a download is saved under; without it, the last part of the key.
+    #[schema(example = "report-2026.zip")]
+    filename: Option<String>,
 }
 
 /// A link.
@@ -39,35 +44,48 @@ struct Link {
 
 /// Make a signed link
 ///
-/// It serves GET and HEAD of that path and query alone, with the rights of the token that made it, and ends with that token.
+/// It serves GET and HEAD of that path and query alone, with the rights of the token that made it, and ends with that token. Its
+/// answers name the download in `Content-Disposition`, and pages of any site may embed them.
 #[utoipa::path(
     post,
     path = "/kv-store/v1/links/",
     tag = "access",
     request_body(content = LinkBody, examples(
         ("a_stream" = (summary = "A live list in a page", value = json!({ "path": "/kv-store/v1/changes/?prefix=todo:", "ttl": 3600 }))),
+        ("download" = (summary = "A file under a name", value = json!({ "path": "/kv-store/v1/kv/logo/?raw=true", "filename": "logo.png" }))),
     )),
     responses((status = 201, description = "The link", body = Link, examples(
         ("link" = (summary = "It needs no header", value = json!({ "url": "/kv-store/v1/changes/?prefix=todo:&link=todo-app.1795384800.5f6c" }))),
     ))),
 )]
 pub(crate) async fn create_link(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let LinkBody { path, ttl } = document(api, request).await?;
+    let LinkBody { path, ttl, filename } = document(api, request).await?;
     let ttl = ttl.unwrap_or(TTL_SECONDS_DEFAULT);
     let mut faults = Faults::default();
-    let is_path = path.strip_prefix(BASE).is_some_and(|rest| rest.starts_with('/')) && path.parse::<Uri>().is_ok() && !path.contains(LINK);
+    let is_path = path.strip_prefix(BASE).is_some_and(|rest| rest.starts_with('/')) && path.parse::<Uri>().is_ok() && !path.contains('#');
+    let mut parameters = path.split_once('?').unwrap_or_default().1.split('&');
     if !is_path {
-        faults.push("/path", format!("it is a path below {BASE}/, percent-encoded, with its query and without a host"));
+        faults.push("/path", format!("it is a path below {BASE}/, percent-encoded, with its query and without a host or a fragment"));
+    } else if parameters.any(|parameter| parameter.starts_with(SIGNATURE) || parameter.starts_with(FILENAME)) {
+        faults.push("/path", "the server adds the parameters link and filename; send a file name as the member filename");
     }
     if !(1..=TTL_SECONDS_MAX).contains(&ttl) {
         faults.push("/ttl", format!("it is a whole number of seconds from 1 to {TTL_SECONDS_MAX}"));
     }
+    if filename
+        .as_ref()
+        .is_some_and(|name| !(1..=FILENAME_BYTES_MAX).contains(&name.len()) || name.contains(link::is_forbidden_in_filename))
+    {
+        faults.push("/filename", format!("it has 1 to {FILENAME_BYTES_MAX} bytes, without slashes, backslashes and control characters"));
+    }
     if faults.count() > 0 {
         return Err(Problem::with_faults(Kind::BadItems, faults));
     }
-    let url = match api.service.sign(&path, ttl) {
-        Some(signature) => format!("{path}{}{LINK}{signature}", if path.contains('?') { '&' } else { '?' }),
-        // No token is needed.
+    let target = link::target(&path, filename.as_deref());
+    let url = match api.service.sign(&target, ttl)? {
+        Some(signature) => link::append(&target, SIGNATURE, &signature),
+        // No token is needed, but only a link can have a file name.
+        None if filename.is_some() => link::append(&target, SIGNATURE, "unsigned"),
         None => path,
     };
     Ok(answer(StatusCode::CREATED, &Link { url }))

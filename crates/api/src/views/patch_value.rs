@@ -43,7 +43,7 @@ const TAKEN: &str = "application/merge-patch+json, application/json";
     params(parameters::KeyInPath, parameters::WriteHeaders, parameters::AnswerHeaders),
     request_body(content(
         (schemas::PatchBody = "application/json", examples(
-            ("merge" = (
+            ("a_merge" = (
                 summary = "Change one member and remove another",
                 value = json!({ "merge": { "born": 1815, "nickname": null } })
             )),

@@ -25,7 +25,6 @@ use crate::{
 const KV_VERSION: HeaderName = HeaderName::from_static("kv-version");
 /// A proxy that compresses changes or removes the ETag, and leaves this.
 const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
-const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 /// Read a value
 ///
@@ -183,7 +182,7 @@ fn raw(body: Body, entry: &Header, media_type: Option<&MediaType>, applied: Opti
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
-    headers.insert(CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("same-site"));
+    headers.insert(headers::CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("same-site"));
     headers.insert(KV_VERSION, HeaderValue::from(entry.version));
     headers.insert(KV_REVISION, HeaderValue::from(entry.revision.0));
     if let Some(date) = http_date(entry.updated_at) {

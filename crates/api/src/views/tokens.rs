@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 
 use axum::extract::Request;
 use http::StatusCode;
-use kvstore_service::{NewToken, Right, TokenRecord};
-use kvstore_types::{json_fault, limits::TTL_SECONDS_MAX};
+use kvstore_service::{NewToken, TokenRecord};
+use kvstore_types::{Timestamp, json_fault, limits::TTL_SECONDS_MAX};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -18,7 +18,7 @@ use crate::{
         query::Query,
     },
     response::{Response, headers},
-    serializers::{json, time::write_time},
+    serializers::{grants::Grant, json, time::write_time},
     state::Api,
 };
 
@@ -26,6 +26,8 @@ use crate::{
 const RATE_MAX: u32 = 1_000_000;
 /// Characters of a token's name.
 const NAME_CHARS_MAX: usize = 64;
+/// Grants of one token.
+const GRANTS_MAX: usize = 16;
 
 /// All tokens.
 #[derive(Serialize, ToSchema)]
@@ -38,10 +40,12 @@ struct Tokens {
 struct Token {
     #[schema(example = "metrics")]
     name: String,
-    /// Of `read`, `write`, `admin` and `metrics`.
-    rights: Vec<&'static str>,
-    /// What the keys begin with that it is good for; empty for all keys.
+    /// The rights of the first grant.
+    rights: Vec<String>,
+    /// The prefixes of the first grant; empty for all keys.
     prefixes: Vec<Box<str>>,
+    /// All grants. The token may do what any of them allows.
+    grants: Vec<Grant>,
     /// The rate that each node allows.
     #[serde(skip_serializing_if = "Option::is_none")]
     requests_per_second: Option<u32>,
@@ -55,18 +59,16 @@ struct Token {
 
 impl Token {
     fn of(record: TokenRecord, token: Option<String>) -> Self {
-        let time = |time| {
-            let mut text = Vec::new();
-            write_time(&mut text, time);
-            String::from_utf8(text).unwrap_or_default()
-        };
+        let grants: Vec<_> = record.grants().iter().map(Grant::from).collect();
+        let Grant { rights, prefixes } = grants.first().cloned().unwrap_or_default();
         Self {
             created_at: time(record.created_at()),
             expires_at: record.expires_at().map(time),
-            rights: record.rights.iter().map(|right| right.name()).collect(),
+            rights,
             requests_per_second: record.requests_per_second.map(NonZeroU32::get),
             name: record.name,
-            prefixes: record.prefixes,
+            prefixes,
+            grants,
             token,
         }
     }
@@ -79,11 +81,15 @@ pub(crate) struct TokenBody {
     /// 1 to 64 letters, digits, hyphens and underscores.
     #[schema(example = "metrics")]
     name: String,
-    /// Of `read`, `write`, `admin` and `metrics`, at least one.
-    rights: Vec<String>,
+    /// Of `read`, `write`, `admin` and `metrics`, at least one. Needed unless there are `grants`.
+    #[schema(nullable = false)]
+    rights: Option<Vec<String>>,
     /// What the keys begin with that it is good for; left out for all keys.
     #[serde(default)]
-    prefixes: Vec<String>,
+    prefixes: Vec<Box<str>>,
+    /// In place of `rights` and `prefixes`, for rights that differ by prefix: 1 to 16 grants.
+    #[schema(nullable = false)]
+    grants: Option<Vec<Grant>>,
     /// Seconds after which it ends.
     ttl: Option<u64>,
     /// The rate that each node allows.
@@ -98,17 +104,16 @@ impl TokenBody {
         if !(1..=NAME_CHARS_MAX).contains(&self.name.len()) || !self.name.bytes().all(is_name) || self.name == "-" {
             faults.push("/name", "a name has 1 to 64 letters, digits, hyphens and underscores");
         }
-        let right = |name: &String| Right::ALL.into_iter().find(|right| right.name() == name);
-        let rights: Vec<_> = self.rights.iter().filter_map(right).collect();
-        if rights.is_empty() || rights.len() < self.rights.len() {
-            faults.push("/rights", "it has one or more of read, write, admin and metrics");
-        }
-        if self.prefixes.iter().any(String::is_empty) {
-            faults.push("/prefixes", "an empty prefix is all keys: leave the member out for that");
-        }
-        if !self.prefixes.is_empty() && rights.contains(&Right::Admin) {
-            faults.push("/prefixes", "who has the right admin can give all rights over all keys: it goes with no prefix");
-        }
+        let grants = match (self.grants, self.rights) {
+            (None, rights) => vec![Grant { rights: rights.unwrap_or_default(), prefixes: self.prefixes }.check("", &mut faults)],
+            (Some(grants), None) if self.prefixes.is_empty() && (1..=GRANTS_MAX).contains(&grants.len()) => {
+                grants.into_iter().enumerate().map(|(index, grant)| grant.check(&format!("/grants/{index}"), &mut faults)).collect()
+            }
+            (Some(_), _) => {
+                faults.push("/grants", format!("it has 1 to {GRANTS_MAX} grants, and comes in place of rights and prefixes"));
+                Vec::new()
+            }
+        };
         if self.ttl.is_some_and(|seconds| !(1..=TTL_SECONDS_MAX).contains(&seconds)) {
             faults.push("/ttl", format!("it is a whole number of seconds from 1 to {TTL_SECONDS_MAX}"));
         }
@@ -120,8 +125,7 @@ impl TokenBody {
         }
         Ok(NewToken {
             name: self.name,
-            rights,
-            prefixes: self.prefixes.into_iter().map(Into::into).collect(),
+            grants,
             ttl_seconds: self.ttl,
             requests_per_second: self.requests_per_second.and_then(NonZeroU32::new),
         })
@@ -135,7 +139,10 @@ impl TokenBody {
     tag = "access",
     responses((status = 200, description = "All tokens, but what their bearers send", body = Tokens, examples(
         ("tokens" = (summary = "One that reads the metrics", value = json!({ "tokens": [
-            { "name": "metrics", "rights": ["metrics"], "prefixes": [], "created_at": "2026-11-22T21:00:00.000000Z" },
+            {
+                "name": "metrics", "rights": ["metrics"], "prefixes": [], "grants": [{ "rights": ["metrics"], "prefixes": [] }],
+                "created_at": "2026-11-22T21:00:00.000000Z",
+            },
         ] }))),
     ))),
 )]
@@ -156,10 +163,14 @@ pub(crate) async fn read_tokens(api: &Api<'_>, request: Request) -> Result<Respo
         ("of_an_app" = (summary = "For the to-dos alone, for a day", value = json!({
             "name": "todo-app", "rights": ["read", "write"], "prefixes": ["todo:"], "ttl": 86400, "requests_per_second": 100,
         }))),
+        ("with_grants" = (summary = "Reads the team's keys, writes its own", value = json!({
+            "name": "ada", "grants": [{ "rights": ["read"], "prefixes": ["team/"] }, { "rights": ["write"], "prefixes": ["team/ada/"] }],
+        }))),
     )),
     responses((status = 201, description = "The token, shown this once", body = Token, examples(
         ("made" = (summary = "It is sent as a bearer token", value = json!({
             "name": "todo-app", "rights": ["read", "write"], "prefixes": ["todo:"], "requests_per_second": 100,
+            "grants": [{ "rights": ["read", "write"], "prefixes": ["todo:"] }],
             "created_at": "2026-11-22T21:00:00.000000Z", "expires_at": "2026-11-23T21:00:00.000000Z",
             "token": "kvt_0f4c1c0a5be64e0a8f4e2b7d93c1d2a70f4c1c0a5be64e0a8f4e2b7d93c1d2a7",
         }))),
@@ -188,6 +199,13 @@ pub(crate) async fn revoke_token(api: &Api<'_>, request: Request) -> Result<Resp
         return Err(Problem::new(Kind::TokenNotFound, "There is no token with this name."));
     }
     Ok(headers::no_content())
+}
+
+/// A time as answers show it.
+pub(super) fn time(time: Timestamp) -> String {
+    let mut text = Vec::new();
+    write_time(&mut text, time);
+    String::from_utf8(text).unwrap_or_default()
 }
 
 /// A body that is one small document.

@@ -5,15 +5,15 @@ use serde_json::{Value, json};
 
 use crate::support::{Answer, Connection, Server, Setup, within};
 
-const OWN: &str = "the-server's-own";
-const TOKENS: &str = "/kv-store/v1/tokens/";
+pub(crate) const OWN: &str = "the-server's-own";
+pub(crate) const TOKENS: &str = "/kv-store/v1/tokens/";
 
-async fn start() -> Server {
+pub(crate) async fn start() -> Server {
     let api = ApiOptions { token: Some(OWN.into()), ..ApiOptions::default() };
     Server::with(Setup { api, ..Setup::default() }).await
 }
 
-async fn call(server: &Server, token: &str, method: &str, path: &str, body: &str) -> Answer {
+pub(crate) async fn call(server: &Server, token: &str, method: &str, path: &str, body: &str) -> Answer {
     let bearer = format!("Bearer {token}");
     let mut headers = vec![("Authorization", &*bearer)];
     if !body.is_empty() {
@@ -22,7 +22,7 @@ async fn call(server: &Server, token: &str, method: &str, path: &str, body: &str
     server.call(method, path, &headers, body.as_bytes()).await
 }
 
-async fn token(server: &Server, body: Value) -> String {
+pub(crate) async fn token(server: &Server, body: Value) -> String {
     let made = call(server, OWN, "POST", TOKENS, &body.to_string()).await;
     assert_eq!(made.status, 201, "{}", made.text());
     made.json()["token"].as_str().unwrap().to_owned()
@@ -93,6 +93,8 @@ const TABLE: &[(&str, &str, &str, &str, Needs)] = &[
     ("HEAD /kv-store/v1/tokens/", "/tokens/", "", "", Needs::Admin),
     ("POST /kv-store/v1/tokens/", "/tokens/", "", r#"{"name":"new","rights":["read"]}"#, Needs::Admin),
     ("DELETE /kv-store/v1/tokens/{name}/", "/tokens/new/", "", "", Needs::Admin),
+    ("GET /kv-store/v1/access/", "/access/", "", "", Needs::Nothing),
+    ("HEAD /kv-store/v1/access/", "/access/", "", "", Needs::Nothing),
     ("POST /kv-store/v1/links/", "/links/", "", r#"{"path":"/kv-store/v1/kv/a/"}"#, Needs::Nothing),
     ("GET /metrics", "/../../metrics", "", "", Needs::Metrics),
     ("HEAD /metrics", "/../../metrics", "", "", Needs::Metrics),

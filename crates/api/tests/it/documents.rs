@@ -228,3 +228,25 @@ async fn examples_are_what_the_server_says() {
     let index = server.get("/").await.json();
     assert_eq!(index, examples("get", "/", "200")["paths"]["value"]);
 }
+
+#[tokio::test]
+async fn every_tag_is_declared() {
+    let document = Server::start().await.get("/kv-store/schema/").await.json();
+    for (name, operation) in operations(&document) {
+        assert!(document["tags"].as_array().unwrap().iter().any(|tag| tag["name"] == operation["tags"][0]), "{name}");
+    }
+}
+
+/// Swagger UI offers the first example of each operation, and both have the same key.
+#[tokio::test]
+async fn the_first_example_of_patch_fits_what_that_of_put_stores() {
+    let server = Server::start().await;
+    let document = server.get("/kv-store/schema/").await.json();
+    for (method, status) in [("put", 201), ("patch", 200)] {
+        let examples = &document["paths"]["/kv-store/v1/kv/{key}/"][method]["requestBody"]["content"]["application/json"]["examples"];
+        let body = examples.as_object().unwrap().values().next().unwrap()["value"].to_string();
+        let answer =
+            server.call(&method.to_uppercase(), "/kv-store/v1/kv/a/", &[("Content-Type", "application/json")], body.as_bytes()).await;
+        assert_eq!(answer.status, status, "{method} {body}: {}", answer.text());
+    }
+}

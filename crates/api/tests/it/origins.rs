@@ -73,3 +73,17 @@ async fn the_token_stands_for_the_origin() {
     server.call("POST", BATCH, &[page], ITEMS).await.problem(401, "unauthorized");
     assert_eq!(server.call("POST", BATCH, &[page, ("Authorization", "Bearer secret")], ITEMS).await.status, 200);
 }
+
+#[tokio::test]
+async fn origins_with_a_wildcard_or_without_a_scheme_match() {
+    let api =
+        ApiOptions { cors_origins: vec!["https://*.app.example".into(), "localhost:5173".into(), "null".into()], ..ApiOptions::default() };
+    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    for (origin, is_allowed) in [("https://pr-7.app.example", true), ("http://localhost:5173", true), ("null", true), (PAGE, false)] {
+        let answer = server.call("POST", BATCH, &[("Origin", origin)], ITEMS).await;
+        assert_eq!((answer.status == 200, answer.header("access-control-allow-origin")), (is_allowed, is_allowed.then_some(origin)));
+        assert!(answer.headers.iter().any(|(name, value)| name == "vary" && value.contains("origin")), "{:?}", answer.headers);
+    }
+    let preflight = server.call("OPTIONS", A, &[("Origin", "http://localhost:5173"), ("Access-Control-Request-Method", "PUT")], b"").await;
+    assert_eq!(preflight.header("access-control-max-age"), Some("7200"));
+}

@@ -61,7 +61,7 @@ impl Database {
                     return Ok(None);
                 };
                 let bytes = match projection {
-                    Projection::Full => Some(ValueShare::take(budget, header.value_len)?.hold(value.bytes.clone())),
+                    Projection::Full => Some(ValueShare::take(budget, key, header.value_len)?.hold(value.bytes.clone())),
                     Projection::Header => None,
                 };
                 return Ok(Some(Entry { key: key.clone(), header: *header, media_type: value.media_type.clone(), value: bytes }));
@@ -96,7 +96,7 @@ impl Database {
         let view = View::of(self, self.db.snapshot(), tier)?;
         let stored = view.stored(key)?;
         let Some(record) = live(key, stored.as_deref(), now)? else { return Ok(None) };
-        let share = ValueShare::take(budget, record.header.value_len)?;
+        let share = ValueShare::take(budget, key, record.header.value_len)?;
         let value = Value { bytes: view.value(key, &record)?, media_type: record.media_type() };
         self.cache.fill(&ticket, key, record.header, &value);
         Ok(Some(entry(key, &record, Some(share.hold(value.bytes)))))

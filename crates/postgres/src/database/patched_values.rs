@@ -27,7 +27,7 @@ impl Shared {
             if let Some(header) = stored.get(key).and_then(Stored::entry)
                 && !entries.contains_key(key)
             {
-                let share = ValueShare::take(&self.budget, header.value_len).map_err(no_room)?;
+                let share = ValueShare::take(&self.budget, key, header.value_len).map_err(no_room)?;
                 entries.insert(key, (Entry { key: key.clone(), header, media_type: None, value: None }, share));
             }
         }

@@ -59,7 +59,7 @@ impl Shared {
         let stored = rows::stored(&row)?;
         match seen(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
             Seen::There if projection == Projection::Header && rows::needs_value(&row, &stored.header)? => {
-                let _share = ValueShare::take(&self.budget, stored.header.value_len)?;
+                let _share = ValueShare::take(&self.budget, key, stored.header.value_len)?;
                 let entry = Box::pin(self.read(key, Projection::Full)).await?;
                 Ok(entry.map(|entry| Entry { value: None, ..entry }))
             }

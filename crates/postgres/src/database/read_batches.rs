@@ -31,7 +31,7 @@ pub(super) async fn read(shared: &Arc<Shared>, key: &Key) -> Result<Option<Entry
     match answer.map_err(gone)?? {
         BatchedRead::Read(entry) => Ok(entry.map(|entry| hold_entry(&shared.budget, entry)).transpose()?),
         BatchedRead::ReadAlone { value_len } => {
-            let share = ValueShare::take(&shared.budget, value_len)?;
+            let share = ValueShare::take(&shared.budget, key, value_len)?;
             let entry = shared.read(key, Projection::Full).await?;
             Ok(entry.map(|entry| Entry { value: entry.value.map(|value| share.hold(value)), ..entry }))
         }

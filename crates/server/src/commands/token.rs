@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::{Args, Subcommand, ValueEnum};
-use kvstore_client::NewToken;
+use kvstore_client::{Grant, NewToken};
 
 use crate::{
     client_args::server::{Server, explain},
@@ -24,8 +24,10 @@ pub(super) struct Token {
 enum Action {
     /// Make a token, and write it to stdout: it is shown this once
     Create(Create),
-    /// List the tokens: name, rights, prefixes, end, requests a second
+    /// List the tokens: name, rights, prefixes, end, requests a second, then rights and prefixes of each further grant
     List(Server),
+    /// Show the token in use, as a line of the list; it needs no right
+    Show(Server),
     /// Revoke a token: all nodes refuse it within five seconds
     Revoke(Revoke),
 }
@@ -36,12 +38,16 @@ struct Create {
     name: String,
 
     /// What its bearer may do, with commas between
-    #[arg(long, value_name = "RIGHTS", value_delimiter = ',', required = true)]
+    #[arg(long, value_name = "RIGHTS", value_delimiter = ',', required_unless_present = "grant")]
     rights: Vec<Right>,
 
     /// Allow only keys that begin so; can be given several times
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT", requires = "rights")]
     prefix: Vec<String>,
+
+    /// Rights over one prefix, or without it over all keys; can be given several times: --grant read=team/ --grant write=team/ada/
+    #[arg(long, value_name = "RIGHTS[=PREFIX]", value_parser = parse_grant)]
+    grant: Vec<Grant>,
 
     /// Seconds after which it ends [default: never]
     #[arg(long, value_name = "SECONDS")]
@@ -67,6 +73,12 @@ enum Right {
     Metrics,
 }
 
+impl Right {
+    fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
 #[derive(Debug, Args)]
 struct Revoke {
     /// The token's name
@@ -79,19 +91,22 @@ impl Token {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let mut out = io::stdout();
         match self.action {
-            Action::Create(Create { name, rights, prefix, ttl, rate, server }) => {
-                let rights = rights.iter().map(|right| format!("{right:?}").to_lowercase()).collect();
+            Action::Create(Create { name, rights, prefix, grant, ttl, rate, server }) => {
+                let rights = rights.into_iter().map(Right::name).collect();
                 let token = NewToken { name, rights, prefixes: prefix, ttl, requests_per_second: rate };
-                let made = server.client()?.create_token(&token).await.map_err(explain)?;
+                let made = server.client()?.create_token_with_grants(&token, &grant).await.map_err(explain)?;
                 writeln!(out, "{}", escape(made.token.unwrap_or_default().as_bytes()))?;
             }
             Action::List(server) => {
                 for token in server.client()?.tokens().await.map_err(explain)? {
-                    let or_none = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
-                    let (ends, rate) = (or_none(token.expires_at), or_none(token.requests_per_second.map(|rate| rate.to_string())));
-                    let fields = [token.name, token.rights.join(","), token.prefixes.join(","), ends, rate];
-                    writeln!(out, "{}", fields.map(|field| escape(field.as_bytes())).join("\t"))?;
+                    let grants =
+                        if token.grants.is_empty() { vec![Grant { rights: token.rights, prefixes: token.prefixes }] } else { token.grants };
+                    writeln!(out, "{}", line(token.name, &grants, token.expires_at, token.requests_per_second))?;
                 }
+            }
+            Action::Show(server) => {
+                let access = server.client()?.access().await.map_err(explain)?;
+                writeln!(out, "{}", line(access.name, &access.grants, access.expires_at, access.requests_per_second))?;
             }
             Action::Revoke(Revoke { name, server }) => {
                 server.client()?.revoke_token(&name).await.map_err(explain)?;
@@ -100,4 +115,24 @@ impl Token {
         }
         Ok(Exit::Ok)
     }
+}
+
+fn parse_grant(text: &str) -> Result<Grant, String> {
+    let (rights, prefix) = text.split_once('=').map_or((text, None), |(rights, prefix)| (rights, Some(prefix)));
+    // As from a variable that is not set: it must not become all keys.
+    if prefix == Some("") {
+        return Err("the prefix is empty; for all keys leave the = out".to_owned());
+    }
+    let unknown = |name: &str| format!("{name:?} is none of read, write, admin and metrics; write a grant like read,write=team/");
+    let rights = rights.split(',').map(|name| Right::from_str(name, false).map(Right::name).map_err(|_| unknown(name)));
+    Ok(Grant { rights: rights.collect::<Result<_, _>>()?, prefixes: prefix.map(str::to_owned).into_iter().collect() })
+}
+
+/// A token as tab-separated fields. Further grants come last, so that the first five fields are the same for every token.
+fn line(name: String, grants: &[Grant], expires_at: Option<String>, rate: Option<u32>) -> String {
+    let mut grants = grants.iter().map(|grant| [grant.rights.join(","), grant.prefixes.join(",")]);
+    let [rights, prefixes] = grants.next().unwrap_or_default();
+    let [expires_at, rate] = [expires_at, rate.map(|rate| rate.to_string())].map(|field| field.unwrap_or_else(|| "-".to_owned()));
+    let fields = [name, rights, prefixes, expires_at, rate].into_iter().chain(grants.flatten());
+    fields.map(|field| escape(field.as_bytes())).collect::<Vec<_>>().join("\t")
 }

@@ -52,6 +52,25 @@ fn tokens_are_made_used_and_revoked() {
 }
 
 #[test]
+fn a_token_reads_here_and_writes_there() {
+    let dir = TempDir::new().expect("a directory");
+    let server = Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "first")]);
+    let create =
+        |arguments: &str| client(&server, "first", &["token", "create", "ada"].into_iter().chain(arguments.split(' ')).collect::<Vec<_>>());
+    for wrong in ["--grant read=", "--grant read:team/", "--grant read --prefix team/"] {
+        expect_exit(&create(wrong), 2);
+    }
+    let token = expect_exit(&create("--rights read --prefix team/ --grant write=team/a=1, --grant metrics"), 0).trim().to_owned();
+    expect_exit(&client(&server, &token, &["put", "team/a=1,x", "1"]), 0);
+    assert_eq!(expect_exit(&client(&server, &token, &["get", "team/a=1,x"]), 0), "1");
+    expect_exit(&client(&server, &token, &["put", "team/b", "1"]), 2);
+    for (token, verb) in [("first", "list"), (&*token, "show")] {
+        assert_eq!(expect_exit(&client(&server, token, &["token", verb]), 0), "ada\tread\tteam/\t-\t-\twrite\tteam/a=1,\tmetrics\t\n");
+    }
+    server.stop();
+}
+
+#[test]
 fn the_first_token_is_read_again_from_its_file() {
     let dir = TempDir::new().expect("a directory");
     let (data, file) = (dir.path().join("data"), dir.path().join("token"));

@@ -111,6 +111,17 @@ pub(crate) fn listen_to(server: &Server, query: &str, resumed: &str) -> BufReade
 }
 
 #[test]
+fn proxies_that_compress_are_asked_not_to_hold_events_back() {
+    let dir = TempDir::new().expect("a directory");
+    let server = Server::start(&dir.path().join("data"), &[]);
+    let mut stream = server.connect();
+    write!(stream, "GET /kv-store/v1/changes/ HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n").expect("sent");
+    let head: Vec<_> = BufReader::new(stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    assert!(head.iter().any(|line| line == "cache-control: no-store, no-transform"), "{head:?}");
+    server.stop();
+}
+
+#[test]
 fn events_are_sent_as_they_happen_resume_at_their_id_and_end_with_the_server() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--drain-ms", "600000"]);

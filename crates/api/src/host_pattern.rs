@@ -1,0 +1,153 @@
+//! Patterns for allowed hosts and origins, `[SCHEME://][*.]HOST[:PORT|:*]`, read as people write them: with a path, in quotes, with
+//! the default port. An entry that can match nothing is logged and skipped, so that it never keeps a server from starting.
+
+use std::net::Ipv6Addr;
+
+/// One entry of `allowed_hosts` or `cors_origins`.
+#[derive(Debug, Clone)]
+pub(crate) struct HostPattern {
+    scheme: Option<String>,
+    /// A leading `*.` matches exactly one label.
+    host: String,
+    /// Digits, or `*`.
+    port: Option<String>,
+}
+
+impl HostPattern {
+    /// The patterns of a setting, without `*`, for which there is [`has_wildcard`].
+    pub(crate) fn parse_all(setting: &str, entries: &[String]) -> Vec<Self> {
+        let words = entries.iter().filter(|entry| entry.trim() != "*").flat_map(|entry| entry.split_whitespace());
+        let parse = |entry: &str| {
+            let pattern = Self::parse(entry);
+            if pattern.is_none() {
+                tracing::warn!(
+                    setting,
+                    entry,
+                    "this entry can match nothing and is ignored; write it in ASCII, like app.example.com, https://*.example.com or localhost:5173"
+                );
+            }
+            pattern
+        };
+        words.filter_map(parse).collect()
+    }
+
+    /// One pattern; `None` where it can match nothing.
+    pub(crate) fn parse(entry: &str) -> Option<Self> {
+        let entry = entry.trim_matches(['"', '\'']).to_ascii_lowercase();
+        let (scheme, rest) = entry.split_once("://").map_or((None, &*entry), |(scheme, rest)| (Some(scheme), rest));
+        let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_subnet = scheme.is_none() && path.parse::<u8>().is_ok();
+        let (host, port) = if authority.parse::<Ipv6Addr>().is_ok() { (authority, None) } else { split_port(authority)? };
+        let host = match host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
+            Ok(address) if !host.starts_with('[') => format!("[{address}]"),
+            Ok(_) => host.to_owned(),
+            Err(_) => is_name(host.strip_prefix("*.").unwrap_or(host)).then(|| host.to_owned())?,
+        };
+        let is_valid = scheme.is_none_or(|scheme| scheme.split('+').all(is_name))
+            && port.is_none_or(|port| port == "*" || port.parse::<u16>().is_ok());
+        (is_valid && !is_subnet).then(|| Self { scheme: scheme.map(str::to_owned), host, port: port.map(str::to_owned) })
+    }
+
+    /// Whether a `Host` header matches. A pattern without a port takes any; the header leaves out 80 and 443.
+    pub(crate) fn matches_host(&self, name: &str, port: Option<&str>) -> bool {
+        let port_fits =
+            matches!((self.port.as_deref(), port), (None | Some("*"), _) | (Some("80" | "443"), None)) || self.port.as_deref() == port;
+        port_fits && self.matches_name(name)
+    }
+
+    /// Whether an `Origin` header matches. A pattern without a scheme takes `http` and `https`, and one without a port the default alone.
+    pub(crate) fn matches_origin(&self, origin: &str) -> bool {
+        let Some((scheme, authority)) = origin.split_once("://") else { return false };
+        let Some((name, port)) = split_port(authority) else { return false };
+        let default_port = match scheme {
+            "http" => Some("80"),
+            "https" => Some("443"),
+            _ => None,
+        };
+        let scheme_fits = self.scheme.as_ref().map_or(default_port.is_some(), |own| own == scheme);
+        let own_port = self.port.as_deref().or(default_port);
+        scheme_fits && (own_port == Some("*") || own_port == port.or(default_port)) && self.matches_name(name)
+    }
+
+    fn matches_name(&self, name: &str) -> bool {
+        match self.host.strip_prefix("*.") {
+            Some(domain) => name.split_once('.').is_some_and(|(label, rest)| is_name(label) && rest.eq_ignore_ascii_case(domain)),
+            None => name.eq_ignore_ascii_case(&self.host),
+        }
+    }
+}
+
+/// Whether a setting allows everything.
+pub(crate) fn has_wildcard(entries: &[String]) -> bool {
+    entries.iter().any(|entry| entry.trim() == "*")
+}
+
+/// A host and the text of its port; `None` where it is malformed.
+pub(crate) fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
+    let end = if authority.starts_with('[') { authority.find(']')? + 1 } else { authority.find(':').unwrap_or(authority.len()) };
+    match authority.split_at_checked(end)? {
+        ("", _) => None,
+        (name, "") => Some((name, None)),
+        (name, port) => Some((name, Some(port.strip_prefix(':')?))),
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    let is_label = |label: &str| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
+    name.strip_suffix('.').unwrap_or(name).split('.').all(is_label)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn origins_match_as_people_write_them() {
+        for (entry, matching, others) in [
+            (
+                "https://*.a.example",
+                "https://pr-1.a.example",
+                "https://a.example https://x.y.a.example http://x.a.example https://xa.example",
+            ),
+            (
+                "*.a.example",
+                "https://x.a.example http://x.a.example",
+                "https://x.a.example.org https://x.a.example:8443 https://.a.example",
+            ),
+            (
+                "localhost:5173",
+                "http://localhost:5173 https://localhost:5173",
+                "http://localhost http://localhost:51730 app://localhost:5173",
+            ),
+            ("http://localhost:*", "http://localhost:3000 http://localhost", "https://localhost:3000 http://localhost.example:3000"),
+            ("\"HTTPS://A.example:443/app/\"", "https://a.example", "http://a.example:443 null"),
+            ("capacitor://localhost", "capacitor://localhost", "http://localhost"),
+            ("[::1]:3000", "http://[::1]:3000", "http://[::1]"),
+        ] {
+            let pattern = HostPattern::parse(entry).expect(entry);
+            matching.split(' ').for_each(|origin| assert!(pattern.matches_origin(origin), "{entry} must match {origin}"));
+            others.split(' ').for_each(|origin| assert!(!pattern.matches_origin(origin), "{entry} must not match {origin}"));
+        }
+    }
+
+    #[test]
+    fn hosts_match_as_people_write_them() {
+        for (entry, name, port, expected) in [
+            ("https://kv.example/", "kv.example", Some("8000"), true),
+            ("kv.example:443", "kv.example", None, true),
+            ("kv.example:443", "kv.example", Some("80"), false),
+            ("*.kv.example", "N1.kv.example", None, true),
+            ("*.kv.example", "kv.example", None, false),
+            ("fd00::1", "[fd00::1]", Some("8000"), true),
+        ] {
+            assert_eq!(HostPattern::parse(entry).expect(entry).matches_host(name, port), expected, "{entry}: {name} {port:?}");
+        }
+    }
+
+    #[test]
+    fn an_entry_that_can_match_nothing_is_no_pattern() {
+        for entry in ["https://*", "*.", "app-*.example", ".example", "bücher.example", "a:x", "a:99999", "a;b", "10.0.0.0/8", "http:/a"] {
+            assert!(HostPattern::parse(entry).is_none(), "{entry}");
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Tokens whose rights differ by prefix, and what callers learn of their own.
+
+use serde_json::{Value, json};
+
+use crate::{
+    access::{OWN, TOKENS, call, start, token},
+    support::Server,
+};
+
+const ACCESS: &str = "/kv-store/v1/access/";
+
+fn grants() -> Value {
+    json!([{ "rights": ["read"], "prefixes": ["team/"] }, { "rights": ["write"], "prefixes": ["team/ada/", "inbox/"] }])
+}
+
+#[tokio::test]
+async fn a_right_of_one_grant_does_not_reach_the_prefixes_of_another() {
+    let server = start().await;
+    let ada = token(&server, json!({ "name": "ada", "grants": grants() })).await;
+    let (value, increment) = (r#"{"value":"x"}"#, r#"{"increment":1}"#);
+    for (method, path, body, status) in [
+        ("PUT", "team/ada/1/", value, 201),
+        ("PUT", "team/bob/1/", value, 403),
+        ("GET", "?prefix=team/", "", 200),
+        ("GET", "inbox/1/", "", 403),
+        ("PATCH", "team/ada/n/", increment, 201),
+        ("PATCH", "inbox/n/", increment, 403),
+        ("POST", "batch/", r#"{"items":[{"key":"inbox/1","value":1},{"key":"team/1","value":1}]}"#, 403),
+        ("DELETE", "?prefix=team/", "", 403),
+        ("DELETE", "?prefix=team/ada/", "", 200),
+    ] {
+        let answer = call(&server, &ada, method, &format!("/kv-store/v1/kv/{path}"), body).await;
+        assert_eq!(answer.status, status, "{method} {path}: {}", answer.text());
+    }
+    let written = call(&server, &ada, "PUT", "/kv-store/v1/kv/inbox/1/", value).await;
+    assert_eq!((written.status, written.json().get("value")), (201, None), "it may not read there");
+    let listed = &call(&server, OWN, "GET", TOKENS, "").await.json()["tokens"][0];
+    assert_eq!([&listed["rights"], &listed["prefixes"], &listed["grants"]], [&json!(["read"]), &json!(["team/"]), &grants()]);
+}
+
+#[tokio::test]
+async fn a_refusal_names_the_prefixes_that_are_allowed() {
+    let server = start().await;
+    let ada = token(&server, json!({ "name": "ada", "grants": grants() })).await;
+    assert_eq!(
+        call(&server, &ada, "GET", "/kv-store/v1/kv/", "").await.problem(403, "forbidden")["detail"],
+        r#"The right read is missing for a range without a prefix; the token may read only keys that begin with "team/"."#
+    );
+    assert_eq!(
+        call(&server, &ada, "DELETE", "/kv-store/v1/kv/a/", "").await.problem(403, "forbidden")["detail"],
+        r#"The right write is missing for "a"; the token may write only keys that begin with "team/ada/" or "inbox/"."#
+    );
+}
+
+#[tokio::test]
+async fn faults_of_grants_are_pointed_at() {
+    let (server, read) = (start().await, json!({ "rights": ["read"] }));
+    for (mut body, pointer) in [
+        (json!({}), "/rights"),
+        (json!({ "grants": [] }), "/grants"),
+        (json!({ "grants": vec![&read; 17] }), "/grants"),
+        (json!({ "grants": [read], "rights": ["read"] }), "/grants"),
+        (json!({ "grants": [read], "prefixes": ["a"] }), "/grants"),
+        (json!({ "grants": [read, { "rights": ["fly"] }] }), "/grants/1/rights"),
+        (json!({ "grants": [{ "rights": ["admin"], "prefixes": ["a"] }] }), "/grants/0/prefixes"),
+        (json!({ "grants": [{ "rights": ["read"], "prefixes": [""] }] }), "/grants/0/prefixes"),
+        (json!({ "grants": [{ "rights": ["read"], "prefix": "a" }] }), ""),
+    ] {
+        body["name"] = "a".into();
+        assert_eq!(call(&server, OWN, "POST", TOKENS, &body.to_string()).await.pointers(), [pointer], "{body}");
+    }
+}
+
+#[tokio::test]
+async fn callers_see_their_own_rights() {
+    let server = start().await;
+    let ada = token(&server, json!({ "name": "ada", "grants": grants(), "ttl": 60, "requests_per_second": 9 })).await;
+    assert_eq!(
+        call(&server, &ada, "GET", ACCESS, "").await.json(),
+        json!({
+            "name": "ada", "token_required": true, "grants": grants(), "expires_at": "2026-11-22T21:01:00.000000Z", "requests_per_second": 9,
+        })
+    );
+    server.get(ACCESS).await.problem(401, "unauthorized");
+    let all = json!([{ "rights": ["read", "write", "admin", "metrics"], "prefixes": [] }]);
+    assert_eq!(call(&server, OWN, "GET", ACCESS, "").await.json(), json!({ "name": "-", "token_required": true, "grants": all }));
+    assert_eq!(Server::start().await.get(ACCESS).await.json(), json!({ "name": "-", "token_required": false, "grants": all }));
+}

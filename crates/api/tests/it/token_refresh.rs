@@ -1,0 +1,89 @@
+//! A node's copy of the tokens under trouble: a used-up memory budget, a corrected clock, a store that can't be read.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_embedded::open_memory_within;
+use kvstore_service::{Budget, Caller, Grant, Limits, NewToken, Reason, Right, Service, Unauthenticated};
+use kvstore_storage::{Clock, ManualClock};
+use kvstore_types::{Consistency, Timestamp};
+use serde_json::json;
+
+use crate::{
+    access::{call, start, token},
+    support::{Mode, START, within},
+};
+
+/// A clock whose monotonic count does not follow the system clock.
+struct SteppedClock(ManualClock);
+
+impl Clock for SteppedClock {
+    fn now(&self) -> Timestamp {
+        START
+    }
+
+    fn wall(&self) -> Timestamp {
+        self.0.now()
+    }
+}
+
+/// Two nodes over one store.
+fn nodes(budget: &Budget, clock: &Arc<SteppedClock>) -> [Service; 2] {
+    let store = open_memory_within(budget.clone(), Arc::new(ManualClock::at(START))).unwrap();
+    [(); 2].map(|()| {
+        let service = Service::new(store.clone(), budget.clone(), Limits::default()).with_clock(clock.clone());
+        service.known_tokens().set_own("own");
+        service
+    })
+}
+
+/// Makes a token for five minutes, whose record is larger than what is read without the budget.
+async fn large_token(service: &Service) -> String {
+    let grant = Grant { rights: vec![Right::Read], prefixes: (0..500).map(|number| format!("{number:0200}").into()).collect() };
+    let token = NewToken { name: "a".into(), grants: vec![grant], ttl_seconds: Some(300), requests_per_second: None };
+    service.session(Caller::unrestricted()).create_token(token).await.unwrap().1
+}
+
+#[tokio::test]
+async fn tokens_are_not_refused_while_the_memory_budget_is_used_up() {
+    let budget = Budget::new(1 << 20);
+    let [first, second] = nodes(&budget, &Arc::new(SteppedClock(ManualClock::at(START))));
+    let secret = large_token(&first).await;
+    let _all: Vec<_> = std::iter::from_fn(|| budget.reserve(1024)).collect();
+    second.learn_tokens(Consistency::Linearizable).await;
+    assert_eq!(second.known_tokens().caller(Some(secret.as_bytes())).err(), None);
+}
+
+#[tokio::test]
+async fn tokens_and_links_do_not_outlive_their_end_after_the_clock_was_set() {
+    let clock = Arc::new(SteppedClock(ManualClock::at(START)));
+    let [service, _] = nodes(&Budget::default(), &clock);
+    let secret = large_token(&service).await;
+    let signature = service.session(Caller::unrestricted()).sign("/a", 300).unwrap().unwrap();
+    let refusals =
+        || [service.known_tokens().caller(Some(secret.as_bytes())).err(), service.caller_of_link(&["/a".into()], &signature).err()];
+    assert_eq!(refusals(), [None; 2]);
+    clock.0.advance(Duration::from_secs(600));
+    service.learn_tokens(Consistency::Linearizable).await;
+    assert_eq!(refusals(), [Some(Unauthenticated::Unknown); 2]);
+}
+
+#[tokio::test]
+async fn metrics_are_served_while_the_tokens_can_not_be_read() {
+    let server = start().await;
+    let scraper = token(&server, json!({ "name": "m", "grants": [{ "rights": ["read"] }, { "rights": ["metrics"] }], "ttl": 60 })).await;
+    let reader = token(&server, json!({ "name": "r", "rights": ["read"] })).await;
+    let link = call(&server, &reader, "POST", "/kv-store/v1/links/", r#"{"path":"/kv-store/v1/access/"}"#).await.json();
+    server.store.set(Mode::Fails(Reason::NoLeader.into()));
+    within(async {
+        while call(&server, &scraper, "GET", "/kv-store/v1/access/", "").await.status != 503 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+    for (token, status) in [(&*scraper, 200), (&*reader, 503), ("unknown", 503)] {
+        assert_eq!(call(&server, token, "GET", "/metrics", "").await.status, status, "{token}");
+    }
+    assert_eq!(server.get(link["url"].as_str().unwrap()).await.status, 503, "a link is not called expired");
+    server.clock.advance(Duration::from_secs(61));
+    assert_eq!(call(&server, &scraper, "GET", "/metrics", "").await.status, 503, "it has expired");
+}
