@@ -1,6 +1,6 @@
 //! `Nodes`: nodes of a cluster that a test starts, each with a directory and a port of its own.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, process::Command};
 
 use kvstore_testkit::free_port;
 use tempfile::TempDir;
@@ -32,10 +32,17 @@ impl Nodes {
     }
 
     pub(crate) fn start_with(&self, node: usize, all: &[usize], arguments: &[&str]) -> Server {
+        let mut command = self.command(node, all);
+        command.args(arguments);
+        Server::start_command(command)
+    }
+
+    /// `kvstore serve` for a node with these in its `REPLICA_NODES`.
+    pub(crate) fn command(&self, node: usize, all: &[usize]) -> Command {
         let mut command = kvstore(&["serve", "--listen", &self.address(node), "--data-dir"]);
         let all: Vec<_> = all.iter().map(|node| self.address(*node)).collect();
-        command.arg(self.data(node)).args(arguments).env("REPLICA_NODES", all.join(","));
-        Server::start_command(command)
+        command.arg(self.data(node)).env("REPLICA_NODES", all.join(","));
+        command
     }
 
     /// Runs `kvstore cluster` on the directory of a stopped node.

@@ -6,8 +6,10 @@
 //! `accepted.txt`.
 
 mod accepted;
+mod access;
 mod archive;
 mod at_that_time;
+mod cluster;
 mod commands;
 mod difference;
 mod entries;
@@ -18,6 +20,9 @@ mod requests;
 mod stored;
 
 use std::path::PathBuf;
+
+/// `KVSTORE_TOKEN` of the servers whose records and sets have tokens.
+const FIRST_TOKEN: &str = "the-first-token-of-kept-records";
 
 /// What was kept.
 fn kept(name: &str) -> PathBuf {

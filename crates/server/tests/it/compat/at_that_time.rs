@@ -5,7 +5,7 @@ use std::{future::Future, sync::Arc};
 use kvstore_api::{ApiOptions, App, ServeOptions};
 use kvstore_service::{Limits, Service};
 use kvstore_storage::{Budget, Clock, ManualClock, Store};
-use kvstore_types::Timestamp;
+use kvstore_types::{Consistency, Timestamp};
 use tokio::{net::TcpListener, runtime::Runtime, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -23,6 +23,14 @@ pub(super) struct AtThatTime {
 impl AtThatTime {
     /// Serves the store that `open` gives.
     pub(super) fn serve<O: Future<Output = Arc<dyn Store>>>(now: Timestamp, open: impl FnOnce(Arc<dyn Clock>) -> O) -> Self {
+        Self::serve_with(ApiOptions::default(), now, open)
+    }
+
+    pub(super) fn serve_with<O: Future<Output = Arc<dyn Store>>>(
+        options: ApiOptions,
+        now: Timestamp,
+        open: impl FnOnce(Arc<dyn Clock>) -> O,
+    ) -> Self {
         let runtime = Runtime::new().expect("a runtime");
         let (store, listener) = runtime.block_on(async {
             let store = open(Arc::new(ManualClock::at(now))).await;
@@ -32,8 +40,12 @@ impl AtThatTime {
         let shutdown = CancellationToken::new();
         let serving = runtime.spawn({
             let service = Service::new(Arc::clone(&store), Budget::new(BUDGET_BYTES), Limits::default());
-            let shutdown = shutdown.clone();
-            async move { kvstore_api::serve(listener, App::new(service, ApiOptions::default()), ServeOptions::default(), shutdown).await }
+            let (service, shutdown) = (service.with_clock(Arc::new(ManualClock::at(now))), shutdown.clone());
+            async move {
+                service.learn_tokens(Consistency::Linearizable).await;
+                tokio::spawn(service.clone().keep_tokens(shutdown.clone()));
+                kvstore_api::serve(listener, App::new(service, options), ServeOptions::default(), shutdown).await
+            }
         });
         Self { runtime, store, shutdown, serving, url }
     }

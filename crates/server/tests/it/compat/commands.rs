@@ -13,12 +13,14 @@ use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
 use super::{
+    FIRST_TOKEN,
     difference::{json, shown},
     recording::{Line, compare},
 };
 use crate::{
+    cluster_nodes::Nodes,
     readme::normal,
-    running::{Server, run, text},
+    running::{Server, eventually, run, text},
 };
 
 /// No line takes longer; `timeout` ends it with all that it started.
@@ -88,17 +90,19 @@ struct Place {
     server: Server,
     data: PathBuf,
     away: String,
+    /// Variables that this record alone has.
+    variables: Vec<(&'static str, String)>,
 }
 
 impl Place {
-    fn new(root: &Path, away: &TcpSocket) -> Self {
+    fn new(root: &Path, away: &TcpSocket, variables: Vec<(&'static str, String)>) -> Self {
         let (folder, commands, data) = (root.join("scripts"), root.join("commands"), root.join("data"));
         fs::create_dir(&folder).and(fs::create_dir(&commands)).expect("folders");
         symlink(env!("CARGO_BIN_EXE_kvstore"), commands.join("kvstore")).expect("a link");
         let path = format!("{}:{}", commands.display(), std::env::var("PATH").expect("a PATH"));
         let server = Server::start(&data, &["--free-space-floor-mb", "1"]);
         let away = format!("http://{}", away.local_addr().expect("an address"));
-        Self { folder, path, server, data, away }
+        Self { folder, path, server, data, away, variables }
     }
 
     fn run(&self, said: &Said) -> Said {
@@ -107,6 +111,7 @@ impl Place {
         shell.env("PATH", &self.path).env("HOME", &self.folder).env("COLUMNS", "120");
         let port = self.server.url.rsplit(':').next().expect("a port");
         shell.env("KVSTORE_URL", &self.server.url).env("PORT", port).env("DATA", &self.data).env("AWAY", &self.away);
+        shell.envs(self.variables.iter().cloned());
         let output = run(shell, said.stdin.as_bytes());
         let stdout = text(&output.stdout).replace(&self.folder.display().to_string(), "~");
         Said { line: said.line.clone(), stdin: said.stdin.clone(), exit: output.status.code(), stdout }
@@ -115,22 +120,39 @@ impl Place {
 
 /// Runs all lines of a record.
 #[track_caller]
-fn commands_end_as(record: &str) {
+fn commands_end_as(record: &str, variables: Vec<(&'static str, String)>) {
     let root = TempDir::new().expect("a directory");
     // It is bound and does not listen, so connections are refused.
     let away = TcpSocket::new_v4().expect("a socket");
     away.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
-    let place = Place::new(root.path(), &away);
+    let place = Place::new(root.path(), &away, variables);
     compare(record, |said: &Said| place.run(said));
     place.server.stop();
 }
 
 #[test]
 fn commands_of_november_end_as_then() {
-    commands_end_as("commands/2026-11-28.ndjson");
+    commands_end_as("commands/2026-11-28.ndjson", Vec::new());
 }
 
 #[test]
 fn commands_of_december_end_as_then() {
-    commands_end_as("commands/2026-12-21.ndjson");
+    commands_end_as("commands/2026-12-21.ndjson", Vec::new());
+}
+
+/// `$KVSTORE_URL`, `$SECOND` and `$THIRD` are a cluster with a token, `$FOURTH` and `$FIFTH` empty nodes, and `$STOPPED` is a single node's data.
+#[test]
+fn commands_for_clusters_and_tokens_end_as_then() {
+    let nodes = Nodes::new(6);
+    let start = |node: usize| {
+        let mut command = nodes.command(node, &[0, 1, node.max(2)]);
+        command.env("KVSTORE_TOKEN", FIRST_TOKEN);
+        Server::start_command(command)
+    };
+    let running = [0, 1, 2, 3, 4].map(start);
+    eventually("the cluster is made", || running[..3].iter().all(|node| node.http_get("/readyz").contains(" 200 ")));
+    Server::start(&nodes.data(5), &[]).stop();
+    let urls = ["KVSTORE_URL", "SECOND", "THIRD", "FOURTH", "FIFTH"].into_iter().zip(running.iter().map(|node| node.url.clone()));
+    let others = [("KVSTORE_TOKEN", FIRST_TOKEN.to_owned()), ("STOPPED", nodes.data(5).display().to_string())];
+    commands_end_as("commands/2026-12-22-cluster.ndjson", urls.chain(others).collect());
 }

@@ -11,6 +11,7 @@ const VARYING: &[&str] = &["applied_revision", "bytes", "disk_free_bytes", "disk
 pub(super) fn json(path: &str, was: &Value, now: &Value, found: &mut Vec<String>) {
     match (was, now) {
         (Value::String(was), Value::String(now)) if normal(was) == normal(now) => {}
+        (Value::String(was), Value::String(now)) if before_secret(was).is_some_and(|was| Some(was) == before_secret(now)) => {}
         (Value::Object(was), Value::Object(now)) => {
             for (name, was) in was {
                 let path = format!("{path}/{name}");
@@ -43,6 +44,11 @@ pub(super) fn json(path: &str, was: &Value, now: &Value, found: &mut Vec<String>
         _ if was == now => {}
         _ => found.push(format!("{path} was {}, is {}", shown(&was.to_string()), shown(&now.to_string()))),
     }
+}
+
+/// The part of a token or a signed link that is the same in every run.
+fn before_secret(text: &str) -> Option<&str> {
+    ["kvt_", "?link=", "&link="].iter().find_map(|mark| text.get(..text.find(mark)? + mark.len()))
 }
 
 /// The elements of a list by their names, if all have one.

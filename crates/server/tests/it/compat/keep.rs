@@ -5,15 +5,20 @@ use std::{fs, path::Path};
 use kvstore_embedded::DATA_FORMAT;
 use kvstore_testkit::Postgres;
 use rustix::process::Signal;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    archive,
+    FIRST_TOKEN, archive,
     entries::{exported, to_lines},
+    exchange::send,
     kept,
     requests::{ask_all, repeats},
 };
-use crate::running::{Server, eventually, expect_exit, kvstore};
+use crate::{
+    cluster_nodes::Nodes,
+    running::{Server, eventually, expect_exit, kvstore, text},
+};
 
 /// Writes data of every kind, and waits until what was to expire has done so.
 fn seed(server: &Server) {
@@ -52,14 +57,101 @@ fn keep_a_data_directory_and_a_backup() {
             server.signal(Signal::KILL);
             server.wait();
         }
-        // RocksDB's own messages.
-        for file in fs::read_dir(data.join("db-000001")).expect("a database").map(|entry| entry.expect("an entry").path()) {
-            if file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("LOG")) {
-                fs::remove_file(file).expect("removable");
-            }
-        }
-        archive::pack(&data, &set.join(format!("{name}.tar.zst")));
+        pack_data(&data, &set.join(format!("{name}.tar.zst")));
     }
+}
+
+/// Packs a data directory without RocksDB's own messages.
+fn pack_data(data: &Path, path: &Path) {
+    let inside = |folder: &Path| fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
+    for file in inside(data).filter(|path| path.is_dir()).flat_map(|folder| inside(&folder)) {
+        if file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("LOG")) {
+            fs::remove_file(file).expect("removable");
+        }
+    }
+    archive::pack(data, path);
+}
+
+/// A member of the JSON answer to a request with this token.
+fn answered(server: &Server, token: &str, line: &str, body: Option<Value>, member: &str) -> String {
+    let headers = [("Authorization".into(), format!("Bearer {token}")), ("Content-Type".into(), "application/json".into())].into();
+    let answer = send(&server.url, line, &headers, body.map(|body| body.to_string()).as_ref().map(String::as_bytes));
+    let answer: Value = serde_json::from_slice(&answer.body).expect("JSON");
+    answer.get(member).and_then(Value::as_str).ok_or(&answer).expect("the member").to_owned()
+}
+
+#[test]
+#[ignore = "makes files in the tree"]
+fn keep_a_cluster() {
+    const ALL: [usize; 3] = [0, 1, 2];
+    for name in ["stopped", "killed"] {
+        let nodes = Nodes::new(3);
+        if name == "killed" {
+            Server::start(&nodes.data(0), &[]).stop();
+            nodes.offline("init", 0, 0);
+        }
+        let mut running = Vec::from(ALL.map(|node| nodes.start(node, &ALL)));
+        let followers = |node: &Server| text(&node.client(&["cluster", "status"], b"").stdout).matches("follower").count();
+        eventually("the cluster is made", || {
+            running.iter().all(|node| followers(node) == 2 && node.client(&["list"], b"").status.success())
+        });
+        let identity = fs::read_to_string(nodes.data(0).join("IDENTITY")).expect("a file");
+        let set = new_set(&format!("cluster-{}-{name}", identity.split_whitespace().nth(2).expect("the format")));
+        if name == "killed" {
+            running.pop();
+        }
+        let cursor = answered(&running[0], "", "GET /kv-store/v1/changes/", None, "next_cursor");
+        let changes = json!({ "request": format!("GET /kv-store/v1/changes/?prefix=text&cursor={cursor}") });
+        fs::write(set.join("changes.ndjson"), format!("{changes}\n")).expect("a file");
+        seed(&running[0]);
+        save_entries(&running[0], &set.join("entries.ndjson"));
+        if name == "stopped" {
+            let copy = nodes.data(0).with_file_name("backup");
+            expect_exit(&running[0].client(&["backup", copy.to_str().expect("UTF-8")], b""), 0);
+            archive::pack(&copy, &set.join("backup.tar.zst"));
+            running.drain(..).for_each(|node| drop(node.stop()));
+        }
+        drop(running);
+        fs::write(set.join("urls.txt"), ALL.map(|node| format!("http://{}\n", nodes.address(node))).concat()).expect("a file");
+        for node in ALL {
+            pack_data(&nodes.data(node), &set.join(format!("node-{node}.tar.zst")));
+        }
+    }
+}
+
+#[test]
+#[ignore = "makes files in the tree"]
+fn keep_tokens_and_links() {
+    let set = kept("stored").join(format!("access-{}", env!("CARGO_PKG_VERSION")));
+    fs::create_dir(&set).expect("a set is made once and never changed");
+    let dir = TempDir::new().expect("a directory");
+    let data = dir.path().join("stopped");
+    let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN", FIRST_TOKEN)]);
+    let time = answered(&server, FIRST_TOKEN, "PUT /kv-store/v1/kv/todo:1/", Some(json!({ "value": "milk" })), "updated_at");
+    let made = [
+        json!({ "name": "reader", "rights": ["read"] }),
+        json!({ "name": "app", "rights": ["read", "write"], "prefixes": ["todo:", "é/"], "ttl": 86_400, "requests_per_second": 100 }),
+        json!({ "name": "revoked", "rights": ["read", "admin"] }),
+    ];
+    let made = made.map(|token| answered(&server, FIRST_TOKEN, "POST /kv-store/v1/tokens/", Some(token), "token"));
+    let mut requests = Vec::new();
+    for token in made.iter().map(String::as_str).chain([FIRST_TOKEN]) {
+        for path in ["/kv-store/v1/kv/todo:1/", "/kv-store/v1/kv/todo:1/?raw=true"] {
+            let link = answered(&server, token, "POST /kv-store/v1/links/", Some(json!({ "path": path })), "url");
+            requests.push(json!({ "request": format!("GET {link}") }));
+        }
+        for (method, path) in [("GET", "kv/todo:1"), ("GET", "kv/other"), ("DELETE", "kv/todo:2"), ("GET", "tokens")] {
+            requests.push(
+                json!({ "request": format!("{method} /kv-store/v1/{path}/"), "with": { "Authorization": format!("Bearer {token}") } }),
+            );
+        }
+    }
+    let headers = [("Authorization".into(), format!("Bearer {FIRST_TOKEN}"))].into();
+    assert_eq!(send(&server.url, "DELETE /kv-store/v1/tokens/revoked/", &headers, None).status, 204);
+    server.stop();
+    fs::write(set.join("time.txt"), time + "\n").expect("a file");
+    fs::write(set.join("requests.ndjson"), requests.iter().map(|request| format!("{request}\n")).collect::<String>()).expect("a file");
+    pack_data(&data, &set.join("stopped.tar.zst"));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use serde_json::{Value, value::RawValue};
 use tempfile::TempDir;
 
 use super::{
+    FIRST_TOKEN,
     difference::{json, shown},
     exchange::{Answer, send},
     recording::{Line, compare},
@@ -23,11 +24,11 @@ const UNKNOWN_PATH: &str = "urn:kvstore:problem:unknown-path";
 /// Stands for the value of a header that varies.
 const ANY: &str = "…";
 /// Paths whose answers programs read. Others are pages and documents for people: those may be worded anew.
-const READ_BY_PROGRAMS: &[&str] = &["/kv-store/v1/", "/livez", "/readyz", "/metrics"];
+const READ_BY_PROGRAMS: &[&str] = &["/kv-store/v1/", "/livez", "/readyz", "/metrics", "⟪url⟫"];
 /// An archive, whose form has tests of its own.
 const ARCHIVE: &str = "/kv-store/v1/backup/";
-/// In a path, stands for the `next_cursor` of the latest answer that had one.
-const CURSOR: &str = "⟪next_cursor⟫";
+/// In a path or a header, `⟪token⟫` is replaced by that member of the latest answer that had it.
+const CARRIED: [&str; 3] = ["next_cursor", "token", "url"];
 
 /// A request and its answer.
 #[derive(Serialize, Deserialize)]
@@ -172,21 +173,24 @@ impl Line for Exchange {
     }
 }
 
-/// Sends a request. `cursor` is the latest `next_cursor`.
-fn ask(url: &str, kept: &Exchange, cursor: &mut String) -> Exchange {
-    let line = kept.request.replace(CURSOR, cursor);
-    let with = kept.with.iter().map(|(name, value)| (name.clone(), expanded(value).into_owned())).collect();
-    let now = kept.answered(send(url, &expanded(&line), &with, kept.body.as_ref().map(Content::bytes).as_deref()));
-    let next = now.answer.as_ref().and_then(Content::json).and_then(|json| Some(json.get("next_cursor")?.as_str()?.to_owned()));
-    *cursor = next.unwrap_or_else(|| std::mem::take(cursor));
+/// Sends a request. `carried` has the latest values of the members in [`CARRIED`].
+fn ask(url: &str, kept: &Exchange, carried: &mut BTreeMap<&str, String>) -> Exchange {
+    let filled = |text: &str| {
+        let text = carried.iter().fold(text.to_owned(), |text, (name, value)| text.replace(&format!("⟪{name}⟫"), value));
+        expanded(&text).into_owned()
+    };
+    let with = kept.with.iter().map(|(name, value)| (name.clone(), filled(value))).collect();
+    let now = kept.answered(send(url, &filled(&kept.request), &with, kept.body.as_ref().map(Content::bytes).as_deref()));
+    let answer = now.answer.as_ref().and_then(Content::json).unwrap_or_default();
+    carried.extend(CARRIED.into_iter().filter_map(|name| Some((name, answer.get(name)?.as_str()?.to_owned()))));
     now
 }
 
 /// Sends all requests of a record to a server.
 #[track_caller]
 pub(super) fn are_answered_as(record: &str, url: &str) {
-    let mut cursor = String::new();
-    compare(record, |kept: &Exchange| ask(url, kept, &mut cursor));
+    let mut carried = BTreeMap::new();
+    compare(record, |kept: &Exchange| ask(url, kept, &mut carried));
 }
 
 fn exchanges(record: &str) -> Vec<Exchange> {
@@ -197,7 +201,7 @@ fn exchanges(record: &str) -> Vec<Exchange> {
 /// Sends requests that must succeed.
 pub(super) fn ask_all(record: &str, url: &str) {
     for kept in exchanges(record) {
-        let status = ask(url, &kept, &mut String::new()).status;
+        let status = ask(url, &kept, &mut BTreeMap::new()).status;
         assert!(status.is_some_and(|status| status < 300), "{} got {status:?}", kept.request);
     }
 }
@@ -226,4 +230,12 @@ fn requests_of_november_are_answered_as_then() {
 #[test]
 fn requests_of_december_are_answered_as_then() {
     requests_are_answered_as("requests/2026-12-21.ndjson");
+}
+
+#[test]
+fn requests_with_tokens_and_links_are_answered_as_then() {
+    let dir = TempDir::new().expect("a directory");
+    let server = Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", FIRST_TOKEN)]);
+    are_answered_as("requests/2026-12-22-access.ndjson", &server.url);
+    server.stop();
 }

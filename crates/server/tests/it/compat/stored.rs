@@ -34,10 +34,11 @@ const FIRST_SCHEMA: u32 = 2;
 const LATER_SECONDS: u64 = 3;
 
 /// The kept sets whose names begin so.
-fn sets(kind: &str) -> Vec<String> {
+pub(super) fn sets(kind: &str) -> Vec<String> {
     let names = fs::read_dir(kept("stored")).expect("kept sets").map(|entry| entry.expect("an entry").file_name());
     let mut names: Vec<_> = names.filter_map(|name| name.into_string().ok()).filter(|name| name.starts_with(kind)).collect();
     names.sort();
+    assert!(!names.is_empty(), "no set begins with {kind}");
     names
 }
 
@@ -47,20 +48,30 @@ fn archives(set: &str) -> Vec<PathBuf> {
     files.filter(|path| path.extension().is_some_and(|extension| extension == "zst")).collect()
 }
 
-fn embedded(data_dir: &Path, clock: Arc<dyn Clock>) -> Result<Arc<dyn Store>, String> {
+pub(super) fn embedded(data_dir: &Path, clock: Arc<dyn Clock>) -> Result<Arc<dyn Store>, String> {
     open_embedded(&EmbeddedConfig::new(data_dir), clock).map_err(|error| error.to_string())
 }
 
 /// Asserts that a store has these entries, also after all repeats of its idempotent writes.
 #[track_caller]
 fn is_whole<O: Future<Output = Arc<dyn Store>>>(set: &str, entries: &Path, open: impl FnOnce(Arc<dyn Clock>) -> O) {
+    serve_whole(set, entries, open).stop();
+}
+
+/// The same, and leaves the server running.
+#[track_caller]
+pub(super) fn serve_whole<O: Future<Output = Arc<dyn Store>>>(
+    set: &str,
+    entries: &Path,
+    open: impl FnOnce(Arc<dyn Clock>) -> O,
+) -> AtThatTime {
     let were = parsed(&fs::read_to_string(entries).expect("the entries of the set"));
     let now = Timestamp::from_micros(last_write(&were).as_microsecond()).plus_seconds(LATER_SECONDS);
     let server = AtThatTime::serve(now, open);
     assert_whole(set, &were, &exported(&server.url));
     are_answered_as(&format!("stored/{set}/repeats.ndjson"), &server.url);
     assert_whole(set, &were, &exported(&server.url));
-    server.stop();
+    server
 }
 
 #[test]

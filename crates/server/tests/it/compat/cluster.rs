@@ -1,0 +1,111 @@
+//! Data directories of a cluster's nodes, as earlier versions left them. They are opened in this process, linked by pipes: the ports in their
+//! URLs may be taken.
+//!
+//! ```text
+//! stored/cluster-N-stopped/  data format N: three nodes that began empty, and a backup
+//! stored/cluster-N-killed/   three nodes that grew from one; the third has missed all writes
+//! changes.ndjson             a request with a cursor from before the writes
+//! ```
+
+use std::{
+    collections::HashMap,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use kvstore_embedded::{Accept, BoxStream, Connect, EmbeddedConfig, Membership, open_cluster};
+use kvstore_storage::{Clock, Store};
+use kvstore_testkit::pause;
+use kvstore_types::Consistency;
+use parking_lot::Mutex;
+use tempfile::TempDir;
+
+use super::{
+    archive, kept,
+    requests::are_answered_as,
+    stored::{embedded, serve_whole, sets},
+};
+use crate::running::{DEADLINE, expect_exit, kvstore, run};
+
+const PIPE_BYTES: usize = 1 << 16;
+
+/// Unpacks a directory of a set, which `kvstore check` must find sound.
+fn unpack(set: &Path, name: &str, parent: &TempDir) -> PathBuf {
+    archive::unpack(&set.join(format!("{name}.tar.zst")), parent.path());
+    let data = parent.path().join(name);
+    succeeds(&["check"], &data);
+    data
+}
+
+#[track_caller]
+fn succeeds(arguments: &[&str], directory: &Path) {
+    let mut command = kvstore(arguments);
+    command.arg(directory);
+    expect_exit(&run(command, b""), 0);
+}
+
+/// Opens the first nodes of a set, and waits until each serves reads.
+async fn open(set: &Path, directories: &[PathBuf], clock: Arc<dyn Clock>) -> Vec<Arc<dyn Store>> {
+    let urls: Vec<_> = fs::read_to_string(set.join("urls.txt")).expect("a file").lines().map(str::to_owned).collect();
+    let listeners = Arc::new(Mutex::new(HashMap::<String, Accept>::new()));
+    let connect: Connect = Arc::new({
+        let listeners = Arc::clone(&listeners);
+        move |url| {
+            let accept = listeners.lock().get(&url).cloned();
+            Box::pin(async move {
+                let (near, far) = tokio::io::duplex(PIPE_BYTES);
+                accept.ok_or(io::ErrorKind::ConnectionRefused)?(Box::new(far));
+                Ok(Box::new(near) as BoxStream)
+            })
+        }
+    });
+    let mut stores = Vec::new();
+    for (directory, url) in directories.iter().zip(&urls) {
+        let membership = Membership { nodes: urls.clone(), secret: String::new(), connect: Arc::clone(&connect) };
+        let (store, accept) = open_cluster(&EmbeddedConfig::new(directory), Arc::clone(&clock), membership).expect("a node");
+        listeners.lock().insert(url.clone(), accept);
+        stores.push(store);
+    }
+    let all_serve = async {
+        for store in &stores {
+            while store.read_many(&[], Consistency::Linearizable).await.is_err() {
+                pause().await;
+            }
+        }
+    };
+    tokio::time::timeout(DEADLINE, all_serve).await.expect("all nodes serve");
+    stores
+}
+
+#[test]
+fn clusters_of_all_formats_open_whole_and_keep_their_cursors() {
+    for set in sets("cluster-") {
+        let (folder, dir) = (kept("stored").join(&set), TempDir::new().expect("a directory"));
+        let directories = ["node-0", "node-1", "node-2"].map(|name| unpack(&folder, name, &dir));
+        let mut others = Vec::new();
+        let server = serve_whole(&set, &folder.join("entries.ndjson"), |clock| async {
+            others = open(&folder, &directories, clock).await;
+            others.pop().expect("the third node")
+        });
+        are_answered_as(&format!("stored/{set}/changes.ndjson"), &server.url);
+        server.stop();
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        others.iter().for_each(|store| runtime.block_on(store.shutdown()).expect("the store is closed"));
+    }
+}
+
+#[test]
+fn one_node_or_a_backup_of_such_a_cluster_has_all_its_data() {
+    for set in sets("cluster-") {
+        let (folder, dir) = (kept("stored").join(&set), TempDir::new().expect("a directory"));
+        let (entries, survivor) = (folder.join("entries.ndjson"), [unpack(&folder, "node-0", &dir)]);
+        succeeds(&["cluster", "recover", "--data-dir"], &survivor[0]);
+        serve_whole(&set, &entries, |clock| async { open(&folder, &survivor, clock).await.remove(0) }).stop();
+        if set.ends_with("stopped") {
+            let restored = dir.path().join("restored");
+            succeeds(&["restore", unpack(&folder, "backup", &dir).to_str().expect("UTF-8"), "--data-dir"], &restored);
+            serve_whole(&set, &entries, |clock| async { embedded(&restored, clock).expect("a store") }).stop();
+        }
+    }
+}
