@@ -271,7 +271,17 @@ fn the_clients_do_what_their_readmes_say() {
 
 #[test]
 fn the_operations_page_does_what_it_says() {
-    holds("docs/operations.md", true, 6, 0);
+    holds("docs/operations.md", true, 4, 0);
+}
+
+#[test]
+fn the_page_on_upgrading_does_what_it_says() {
+    holds("docs/upgrading.md", true, 2, 0);
+}
+
+#[test]
+fn the_page_on_moving_data_does_what_it_says() {
+    holds("docs/moving-data.md", true, 8, 0);
 }
 
 #[test]
