@@ -8,6 +8,8 @@ pub(crate) const REQUESTS_MAX_DEFAULT: usize = 4_096;
 pub(crate) const TOKENS_MAX: usize = 10_000;
 /// A page of folders ends after this long, with at least one line if the range has any.
 pub(crate) const FOLDERS_MS_MAX: u64 = 100;
+/// Bytes of values that are read at one time for their previews, about.
+pub(crate) const PREVIEWS_READ_BYTES_MAX: u64 = 512 << 10;
 
 /// How long making the copy for a backup may take.
 pub(crate) const CHECKPOINT_WAIT_MS_MAX: u64 = 300_000;

@@ -18,6 +18,10 @@ pub const READ_KEYS_MAX: usize = 1_000;
 pub const PAGE_ENTRIES_MAX: usize = 10_000;
 /// A page ends once its values reach this many bytes.
 pub const PAGE_BYTES_MAX: usize = 16 << 20;
+/// Bytes of a value that a page shows as its preview.
+pub const PREVIEW_BYTES_MAX: usize = 1 << 10;
+/// Values of this many bytes or more have no preview: they would be read whole.
+pub const PREVIEWED_VALUE_BYTES_LIMIT: u64 = 64 << 10;
 /// Records that one page may examine, expired ones included: whoever pages through many of them gives way to others in between.
 pub const SCAN_RECORDS_MAX: usize = 20_000;
 /// The same of a page with a filter, which passes over most records by their keys alone.

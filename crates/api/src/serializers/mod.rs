@@ -8,6 +8,7 @@ pub(crate) mod grants;
 pub(crate) mod json;
 pub(crate) mod parameters;
 pub(crate) mod patch_body;
+pub(crate) mod preview;
 pub(crate) mod put_body;
 pub(crate) mod restore_items;
 pub(crate) mod schemas;

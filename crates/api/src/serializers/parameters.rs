@@ -81,6 +81,10 @@ pub(crate) struct RangeOptions {
     /// Entries without their values.
     #[param(required = false, nullable = false)]
     keys_only: Option<bool>,
+    /// In the place of each value its `size`, and up to this many of its first bytes as `preview`. Values of 64 KiB or more have no preview,
+    /// nor has one that is changed while the page is read.
+    #[param(minimum = 1, maximum = 1_024, required = false, nullable = false)]
+    preview: Option<usize>,
     /// Counts entries and leaves them out: up to 10,000 with each request, so go on with `next_cursor` while `has_more` is true.
     #[param(required = false, nullable = false)]
     count_only: Option<bool>,

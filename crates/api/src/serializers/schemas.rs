@@ -47,7 +47,13 @@ pub(crate) struct ListedEntry {
     /// As in `Entry`.
     #[schema(example = "Ada", required = false)]
     value: Option<serde_json::Value>,
-    /// There where the value is base64.
+    /// In a page with `preview`: the bytes of the whole value.
+    #[schema(required = false, nullable = false)]
+    size: Option<u64>,
+    /// In a page with `preview`: the beginning of the value, as text up to the last whole character, or as base64.
+    #[schema(required = false, nullable = false)]
+    preview: Option<String>,
+    /// There where the value or its preview is base64.
     #[schema(required = false, nullable = false)]
     encoding: Option<Encoding>,
     /// The media type that the value was stored with, if it has one.

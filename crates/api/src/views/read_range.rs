@@ -2,8 +2,11 @@
 
 use axum::{body::Body, extract::Request};
 use http::{StatusCode, header};
-use kvstore_service::{FoldersAnswer, FoldersQuery, RangeAnswer};
-use kvstore_types::{Consistency, Entry, Key, KeyFilter, KeyRange, Projection, RangeQuery, limits::PAGE_ENTRIES_MAX};
+use kvstore_service::{FoldersAnswer, FoldersQuery, PreviewsAnswer, RangeAnswer, Reservation};
+use kvstore_types::{
+    Consistency, Entry, Key, KeyFilter, KeyRange, Projection, RangeQuery,
+    limits::{PAGE_ENTRIES_MAX, PREVIEW_BYTES_MAX},
+};
 
 use super::read_value::consistency;
 use crate::{
@@ -15,7 +18,9 @@ use crate::{
     response::{Response, headers},
     serializers::{
         entry::{Line, lines_body, write_escaped},
-        examples, parameters, schemas,
+        examples, parameters,
+        preview::preview_line,
+        schemas,
     },
     state::Api,
 };
@@ -39,6 +44,10 @@ use crate::{
             }))),
             ("keys_only" = (summary = "With `keys_only=true`", value = json!({
                 "count": 2, "results": [examples::listed("user:1", 42), examples::listed("user:2", 43)], "has_more": false,
+            }))),
+            ("previews" = (summary = "With `preview=2`", value = json!({
+                "count": 1, "has_more": false,
+                "results": [examples::with(examples::with(examples::listed("user:1", 42), "size", 3), "preview", "Ad")],
             }))),
             ("folders" = (summary = "With `keys_only=true&delimiter=/`", value = json!({
                 "count": 1, "results": [examples::listed("user:1", 42)], "prefixes": ["fruit/"], "has_more": false,
@@ -73,7 +82,8 @@ pub(crate) async fn read_range(api: &Api<'_>, request: Request) -> Result<Respon
         cursor_member(&mut out, page.next.as_ref());
         headers::kv_json(StatusCode::OK, Body::from(out))
     } else {
-        page_of(page.entries, &[], page.next.as_ref(), reservation)
+        let listing = Listing { entries: page.entries, prefixes: None, next: page.next, reservations: vec![reservation] };
+        page_of(api, listing, &query).await?
     };
     headers::applied(response.headers_mut(), applied);
     Ok(response)
@@ -91,6 +101,7 @@ const KNOWN: &[&str] = &[
     "reverse",
     "keys_only",
     "count_only",
+    "preview",
     "consistency",
 ];
 
@@ -104,30 +115,58 @@ async fn folders(api: &Api<'_>, scan: RangeQuery, query: &Query<'_>, delimiter: 
     let prefix = query.non_empty("prefix").unwrap_or_default();
     let folders = FoldersQuery { scan, prefix, delimiter, folders_only: query.flag("folders_only")? };
     let FoldersAnswer { entries, prefixes, next, reservations } = api.service.read_folders(folders).await?;
-    let mut shown = b",\"prefixes\":[".to_vec();
-    for (place, prefix) in prefixes.iter().enumerate() {
-        shown.extend_from_slice(if place > 0 { b",\"" } else { b"\"" });
-        write_escaped(&mut shown, prefix);
-        shown.push(b'"');
-    }
-    shown.push(b']');
-    Ok(page_of(entries, &shown, next.as_ref(), reservations))
+    page_of(api, Listing { entries, prefixes: Some(prefixes), next, reservations }, query).await
 }
 
-/// A page. `beside` are further members.
-fn page_of(entries: Vec<Entry>, beside: &[u8], next: Option<&Key>, share: impl Send + Sync + 'static) -> Response {
+/// What a page shows.
+struct Listing {
+    entries: Vec<Entry>,
+    /// The folders, where a delimiter was given.
+    prefixes: Option<Vec<String>>,
+    next: Option<Key>,
+    reservations: Vec<Reservation>,
+}
+
+/// The page with previews, which may end it earlier.
+async fn with_previews(api: &Api<'_>, mut page: Listing, bytes: usize, query: &Query<'_>) -> Result<Listing, Problem> {
+    let PreviewsAnswer { entries, cut_after, reservations } = api.service.read_previews(page.entries, bytes, consistency(query)?).await?;
+    if let (Some(last), Some(prefixes)) = (&cut_after, &mut page.prefixes) {
+        let reverse = query.flag("reverse")?;
+        prefixes.retain(|folder| (folder.as_str() < last.as_str()) != reverse);
+    }
+    page.reservations.extend(reservations);
+    Ok(Listing { entries, next: cut_after.or(page.next), ..page })
+}
+
+async fn page_of(api: &Api<'_>, page: Listing, query: &Query<'_>) -> Result<Response, Problem> {
+    let (Listing { entries, prefixes, next, reservations }, line): (_, fn(Entry) -> Line) = match preview(query)? {
+        Some(bytes) => (with_previews(api, page, bytes, query).await?, preview_line),
+        None => (page, Line::Entry),
+    };
     let before = format!("{{\"count\":{},\"results\":[", entries.len()).into_bytes();
-    let mut after = Vec::with_capacity(64 + beside.len());
+    let mut after = Vec::with_capacity(64);
     after.push(b']');
-    after.extend_from_slice(beside);
-    cursor_member(&mut after, next);
+    if let Some(prefixes) = prefixes {
+        prefixes_member(&mut after, &prefixes);
+    }
+    cursor_member(&mut after, next.as_ref());
     let expires = entries.iter().any(|entry| entry.header.expires_at.is_some());
-    let lines = entries.into_iter().map(Line::Entry).collect();
-    let mut response = headers::kv_json(StatusCode::OK, lines_body(before, lines, after, share));
+    let lines = entries.into_iter().map(line).collect();
+    let mut response = headers::kv_json(StatusCode::OK, lines_body(before, lines, after, reservations));
     if expires {
         headers::no_store(response.headers_mut());
     }
-    response
+    Ok(response)
+}
+
+fn prefixes_member(out: &mut Vec<u8>, prefixes: &[String]) {
+    out.extend_from_slice(b",\"prefixes\":[");
+    for (place, prefix) in prefixes.iter().enumerate() {
+        out.extend_from_slice(if place > 0 { b",\"" } else { b"\"" });
+        write_escaped(out, prefix);
+        out.push(b'"');
+    }
+    out.push(b']');
 }
 
 /// The end of an answer that may have more after it.
@@ -177,8 +216,18 @@ fn range_query(query: &Query<'_>) -> Result<RangeQuery, Problem> {
         after: key_of(query, "cursor")?,
         limit: query.get("limit").map_or(Ok(PAGE_ENTRIES_MAX), limit)?,
         reverse: query.flag("reverse")?,
-        projection: if query.flag("keys_only")? { Projection::Header } else { Projection::Full },
+        projection: if preview(query)?.is_some() || query.flag("keys_only")? { Projection::Header } else { Projection::Full },
     })
+}
+
+/// The bytes of each preview, where previews are asked for.
+fn preview(query: &Query<'_>) -> Result<Option<usize>, Problem> {
+    let Some(text) = query.get("preview") else { return Ok(None) };
+    if query.flag("count_only")? {
+        return Err(bad("preview can't be used together with count_only.".to_owned()));
+    }
+    let bytes = text.parse().ok().filter(|bytes| (1..=PREVIEW_BYTES_MAX).contains(bytes));
+    bytes.map(Some).ok_or_else(|| bad(format!("preview is a number of bytes from 1 to {PREVIEW_BYTES_MAX}.")))
 }
 
 /// Any integer above the greatest page counts as that page, however many digits it has.

@@ -18,6 +18,7 @@ mod links;
 mod memory;
 mod origins;
 mod patches;
+mod previews;
 mod ranges;
 mod reading_many;
 mod restores;
