@@ -7,7 +7,7 @@ x-node: &node
   environment:
     REPLICA_NODES: node-1:8000,node-2:8000,node-3:8000
     # Change both. The nodes know each other by the first, and your clients need the second.
-    KVSTORE_CLUSTER_SECRET: example-secret
+    KVSTORE_CLUSTER_SECRET: replace-this-example-secret
     KVSTORE_TOKEN: example-token
 
 services:

@@ -17,7 +17,8 @@ pub(crate) fn membership(settings: &Settings) -> anyhow::Result<Option<Membershi
         let clients = Arc::clone(&clients);
         Box::pin(async move { clients.link(&url).await })
     });
-    Ok(Some(Membership { nodes, secret: settings.cluster_secret.clone().unwrap_or_default(), connect }))
+    let (secret, secret_also) = (settings.cluster_secret.clone().unwrap_or_default(), settings.cluster_secret_also.clone());
+    Ok(Some(Membership { nodes, secret, secret_also, connect }))
 }
 
 /// A client for each other node. Making one reads the certificates of all trusted authorities.

@@ -150,6 +150,10 @@ pub(crate) struct Settings {
     #[arg(long, env = "KVSTORE_CLUSTER_SECRET", value_name = "SECRET", hide_env_values = true)]
     pub(crate) cluster_secret: Option<String>,
 
+    /// A second secret that other nodes may have, while the secret is changed node by node
+    #[arg(long, env = "KVSTORE_CLUSTER_SECRET_ALSO", value_name = "SECRET", hide_env_values = true)]
+    pub(crate) cluster_secret_also: Option<String>,
+
     /// The memory budget of caches, write buffers and requests in flight, in MiB; or with a unit, as 512M or 2G
     #[arg(long, env = "KVSTORE_MEMORY_MB", value_name = "MIB", default_value_t = limits::MEMORY_MB_DEFAULT, value_parser = parse_mib)]
     pub(crate) memory_mb: u64,

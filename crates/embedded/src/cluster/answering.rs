@@ -2,6 +2,7 @@
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_storage::Reservation;
 use kvstore_types::DecodeError;
@@ -24,19 +25,11 @@ use crate::writer::Writer;
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
 const ROOM_PAUSE: Duration = Duration::from_millis(5);
 
-/// A node that answers the others.
-pub(super) struct Answering<E: Replica>(pub(super) Arc<Member<E>>);
-
-impl<E: Replica> Clone for Answering<E> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
-
-impl<E: Replica> Answers for Answering<E> {
+#[async_trait]
+impl<E: Replica> Answers for Member<E> {
     /// What fails is said in words.
     async fn answer(&self, kind: u8, body: Bytes) -> (u8, Bytes) {
-        match self.0.try_answer(kind, body).await {
+        match self.try_answer(kind, body).await {
             Ok(answer) => (kind, answer),
             Err(reason) => (FAILED, reason.into()),
         }
@@ -46,7 +39,7 @@ impl<E: Replica> Answers for Answering<E> {
     async fn room_for(&self, kind: u8, bytes: u64) -> Option<Reservation> {
         let deadline = Instant::now() + ROOM_WAIT_MAX;
         while matches!(kind, WRITE | RESTORE) && Instant::now() < deadline {
-            if let Some(room) = self.0.budget.reserve(bytes) {
+            if let Some(room) = self.budget.reserve(bytes) {
                 return Some(room);
             }
             tokio::time::sleep(ROOM_PAUSE).await;

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use kvstore_storage::{ClusterStatus, MemberRole, MemberStatus};
 use kvstore_types::{Timestamp, limits::CLOCK_DOUBT_SECONDS};
@@ -12,8 +11,6 @@ use tokio::time::timeout;
 use super::{
     introduction::{Contact, Exclusion, Introduction},
     member::Member,
-    messages::WHO,
-    peers::Purpose,
     replica::Replica,
 };
 
@@ -33,10 +30,11 @@ impl<E: Replica> Member<E> {
         };
         let all = nodes.len();
         let answers = join_all(nodes.into_iter().map(async |(id, url)| {
-            let asked = timeout(ANSWER_MAX, self.peers.ask(&url, Purpose::Control, WHO, Bytes::new())).await;
-            let who = Introduction::decode(&asked.ok()?.ok()?.1.body).ok()?;
-            if who.id == id {
-                self.contacts.last.lock().insert(id, Contact { at: Instant::now(), applied: who.applied });
+            let (polled, ()) = tokio::join!(timeout(ANSWER_MAX, self.peers.poll(id, &url)), self.peers.locate(id, &url, &self.nodes));
+            let who = polled.ok()?.ok()?;
+            self.contacts.last.lock().insert(id, Contact { at: Instant::now(), applied: who.applied });
+            if who.dial_errors.iter().any(|(undialled, _)| *undialled == self.id) {
+                self.peers.offer_links(id, &url).await;
             }
             // Another cluster has a time of its own.
             if let Some(time) = who.time.filter(|_| who.cluster == self.log.feed.end().store) {

@@ -6,10 +6,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use openraft::{BasicNode, ChangeMembers, async_runtime::WatchReceiver as _};
 
-use super::{introduction::Introduction, leader::Leader, member::Member, messages::WHO, peers::Purpose, replica::Replica};
+use super::{introduction::Introduction, leader::Leader, member::Member, messages::VERSION, replica::Replica};
 
 const ASK_EVERY: Duration = Duration::from_millis(300);
 
@@ -19,9 +18,11 @@ impl<E: Replica> Member<E> {
         // One that can't tell is not empty.
         let is_member = self.raft.is_initialized().await.unwrap_or(true);
         let cluster = self.log.feed.end().store;
-        let members = self.raft.server_metrics().borrow_watched().membership_config.nodes().map(|(id, _)| *id).collect();
+        let members: Vec<_> = self.raft.server_metrics().borrow_watched().membership_config.nodes().map(|(id, _)| *id).collect();
         let time = self.writer.borrow().as_ref().map(|writer| writer.time.now());
-        Introduction { id: self.id, is_member, applied: self.engine.applied().number, nodes: self.nodes.clone(), time, cluster, members }
+        let (applied, nodes) = (self.engine.applied().number, self.nodes.clone());
+        let dial_errors = members.iter().filter_map(|id| Some((*id, self.peers.dial_error(*id)?))).collect();
+        Introduction { id: self.id, is_member, applied, nodes, time, cluster, members, version: VERSION, dial_errors }
     }
 
     /// Waits until this node is a part of a cluster, and makes one where that falls to it.
@@ -104,9 +105,7 @@ impl<E: Replica> Member<E> {
     async fn meet(&self) -> Result<BTreeMap<u64, BasicNode>, String> {
         let mut all = BTreeMap::new();
         for url in &self.nodes {
-            let asked = self.peers.ask(url, Purpose::Control, WHO, Bytes::new()).await;
-            let (_, answer) = asked.map_err(|error| format!("{url}: {error}"))?;
-            let who = Introduction::decode(&answer.body).map_err(|error| format!("{url}: {error}"))?;
+            let who = self.peers.identify(url).await?;
             if who.is_member && who.id != self.id && !self.knows(who.id) {
                 return Err(format!("{url} is a part of a cluster, and takes this node in by itself or by `kvstore cluster add`"));
             }

@@ -19,12 +19,22 @@ use super::link::BoxStream;
 const GREETING: &[u8; 14] = b"kvstore link 1";
 const TIME_MAX: Duration = Duration::from_secs(2);
 
-/// What all nodes of a cluster know.
-#[derive(Clone)]
-pub(crate) struct Secret([u8; 32]);
+/// The keys of the handshake. While the secret is rotated there is a second one, which the answerer may prove in place of the first.
+pub(crate) struct Secrets {
+    own: Secret,
+    also: Option<Secret>,
+}
+
+impl Secrets {
+    pub(crate) fn new(own: &str, also: Option<&str>) -> Self {
+        Self { own: Secret::new(own), also: also.map(Secret::new) }
+    }
+}
+
+struct Secret([u8; 32]);
 
 impl Secret {
-    pub(crate) fn new(text: &str) -> Self {
+    fn new(text: &str) -> Self {
         Self(blake3::derive_key("kvstore 2026 links between the nodes of a cluster", text.as_bytes()))
     }
 
@@ -39,6 +49,10 @@ fn refused(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 
+fn other_secret(id: u64) -> io::Error {
+    refused(&format!("node {id:016x} has another KVSTORE_CLUSTER_SECRET"))
+}
+
 fn hello(id: u64) -> io::Result<Vec<u8>> {
     let mut hello = [&GREETING[..], &id.to_le_bytes(), &[0; 32]].concat();
     getrandom::fill(hello.get_mut(GREETING.len() + 8..).unwrap_or_default()).map_err(io::Error::other)?;
@@ -51,7 +65,7 @@ fn id_in(hello: &[u8]) -> io::Result<u64> {
 }
 
 /// Greets the node that was called, and gives its id.
-pub(crate) async fn call(stream: &mut BoxStream, own: u64, secret: &Secret) -> io::Result<u64> {
+pub(crate) async fn call(stream: &mut BoxStream, own: u64, secrets: &Secrets) -> io::Result<u64> {
     let greet = async {
         let ours = hello(own)?;
         stream.write_all(&ours).await?;
@@ -61,9 +75,8 @@ pub(crate) async fn call(stream: &mut BoxStream, own: u64, secret: &Secret) -> i
         let id = id_in(&theirs)?;
         stream.read_exact(&mut proof).await?;
         let said = [ours, theirs].concat();
-        if !bool::from(proof.ct_eq(&secret.proof("answers", &said))) {
-            return Err(refused("it has another KVSTORE_CLUSTER_SECRET"));
-        }
+        let mut known = std::iter::once(&secrets.own).chain(&secrets.also);
+        let secret = known.find(|secret| proof.ct_eq(&secret.proof("answers", &said)).into()).ok_or_else(|| other_secret(id))?;
         stream.write_all(&secret.proof("calls", &said)).await?;
         stream.flush().await?;
         Ok(id)
@@ -72,7 +85,8 @@ pub(crate) async fn call(stream: &mut BoxStream, own: u64, secret: &Secret) -> i
 }
 
 /// Greets a node that calls, and gives its id.
-pub(crate) async fn answer(stream: &mut BoxStream, own: u64, secret: &Secret) -> io::Result<u64> {
+pub(crate) async fn answer(stream: &mut BoxStream, own: u64, secrets: &Secrets) -> io::Result<u64> {
+    let secret = &secrets.own;
     let greet = async {
         let ours = hello(own)?;
         let (mut theirs, mut proof) = (vec![0; ours.len()], [0; 32]);
@@ -85,7 +99,7 @@ pub(crate) async fn answer(stream: &mut BoxStream, own: u64, secret: &Secret) ->
         // One that has another secret sees it first, and hangs up.
         let proven = stream.read_exact(&mut proof).await.is_ok() && bool::from(proof.ct_eq(&secret.proof("calls", &said)));
         if !proven {
-            return Err(refused("it has another KVSTORE_CLUSTER_SECRET"));
+            return Err(other_secret(id));
         }
         Ok(id)
     };

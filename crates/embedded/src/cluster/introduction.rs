@@ -9,7 +9,7 @@ use kvstore_types::{
 };
 use parking_lot::Mutex;
 
-use super::codec::text;
+use super::{codec::text, messages::FIRST_VERSION};
 
 /// What a node says of itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +27,10 @@ pub(super) struct Introduction {
     pub(super) cluster: u32,
     /// The members of that cluster, as far as it knows.
     pub(super) members: Vec<u64>,
+    /// Its version of the messages.
+    pub(super) version: u32,
+    /// The members that it can't dial, each with the cause.
+    pub(super) dial_errors: Vec<(u64, String)>,
 }
 
 impl Introduction {
@@ -41,6 +45,12 @@ impl Introduction {
         out.put_varint(self.cluster.into());
         out.put_varint(self.members.len() as u64);
         self.members.iter().for_each(|id| out.put_varint(*id));
+        out.put_varint(self.version.into());
+        out.put_varint(self.dial_errors.len() as u64);
+        for (id, cause) in &self.dial_errors {
+            out.put_varint(*id);
+            out.put_bytes(cause.as_bytes());
+        }
         out.into()
     }
 
@@ -53,7 +63,11 @@ impl Introduction {
         let time = (time > 0).then_some(Timestamp::from_micros(time));
         let cluster = u32::try_from(body.take_varint()?).map_err(|_| DecodeError::OutOfRange)?;
         let members = (0..body.take_varint()?).map(|_| body.take_varint()).collect::<Result<_, _>>()?;
-        Ok(Self { id, is_member, applied, nodes, time, cluster, members })
+        let version = if body.is_empty() { FIRST_VERSION } else { u32::try_from(body.take_varint()?).unwrap_or(u32::MAX) };
+        let count = if version > FIRST_VERSION { body.take_varint()? } else { 0 };
+        let dial_errors = (0..count).map(|_| Ok((body.take_varint()?, text(body.take_bytes()?)?.to_owned())));
+        let dial_errors = dial_errors.collect::<Result<_, DecodeError>>()?;
+        Ok(Self { id, is_member, applied, nodes, time, cluster, members, version, dial_errors })
     }
 }
 

@@ -1,20 +1,25 @@
-//! A link: one connection between two nodes, over which calls are made in one direction, many at a time.
+//! A link: one connection between two nodes that multiplexes calls in both directions.
 //!
 //! ```text
-//! frame   length of the rest (4 bytes), number of the call (8 bytes), kind (1 byte), body
+//! frame   length of the body (4 bytes), number of the call (8 bytes), kind (1 byte), body
 //! ```
 //!
-//! Both ends send a frame now and then that says nothing. So a node that stands still, or that the network lost, is found out by its silence,
-//! and a large body over a slow line is not taken for that.
+//! An answer has the number of its call. Calls of the accepting end have the top bit set, and are made only after an offer of the dialling end:
+//! a keepalive frame whose body is the link's purpose. Nodes of version 1 make no offer, and pass over one.
+//!
+//! Both ends send keepalives. So a suspended or lost node is found out by its silence, and a large body over a slow line is not taken for that.
 
 use std::{
     collections::HashMap,
-    future::{Future, ready},
     io,
-    sync::Arc,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
+use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use kvstore_storage::Reservation;
 use parking_lot::Mutex;
@@ -24,6 +29,9 @@ use tokio::{
     task::JoinSet,
     time::timeout,
 };
+use tokio_util::sync::CancellationToken;
+
+use super::messages::FAILED;
 
 /// A connection, whatever it goes over.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -37,8 +45,10 @@ const HEAD_BYTES: usize = 13;
 const FRAME_BYTES_MAX: usize = 512 << 20;
 /// Frames that wait to be sent.
 const QUEUE_MAX: usize = 256;
-const SIGN_OF_LIFE: u8 = 0;
-const SIGN_EVERY: Duration = Duration::from_millis(300);
+const KEEPALIVE: u8 = 0;
+/// Set in the numbers of the accepting end's calls.
+const REVERSE: u64 = 1 << 63;
+const KEEPALIVE_EVERY: Duration = Duration::from_millis(300);
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// A request or an answer.
@@ -60,135 +70,175 @@ pub(crate) enum CallError {
     Lost,
 }
 
-type Pending = Mutex<Option<HashMap<u64, oneshot::Sender<Frame>>>>;
+/// The handler of other nodes' calls.
+#[async_trait]
+pub(crate) trait Answers: Send + Sync {
+    async fn answer(&self, kind: u8, body: Bytes) -> (u8, Bytes);
 
-/// The calling end of a link. It ends with this.
+    /// Memory for a body that is about to come. Until there is some, nothing more is read of the link.
+    async fn room_for(&self, kind: u8, bytes: u64) -> Option<Reservation>;
+}
+
+/// This node's end of all its links.
+#[derive(Default)]
+pub(crate) struct Endpoint {
+    /// Set once the node is made, which needs links before.
+    pub(crate) handler: OnceLock<Weak<dyn Answers>>,
+    /// Ends all links.
+    pub(crate) hang_up: CancellationToken,
+}
+
+/// How this node came by a connection.
+#[derive(Clone, Copy)]
+pub(crate) enum Side {
+    Dialled { purpose: u8 },
+    Accepted,
+}
+
+/// One end of a link, which closes when this is dropped.
 pub(crate) struct Link {
+    /// The node at the other end.
+    pub(crate) peer: u64,
+    state: Arc<LinkState>,
+    _task: JoinSet<()>,
+}
+
+struct LinkState {
     frames: mpsc::Sender<Frame>,
-    /// `None` once the link has ended.
-    pending: Arc<Pending>,
-    numbered: Mutex<u64>,
-    _tasks: JoinSet<()>,
+    /// Calls that await their answers; `None` once the link has ended.
+    pending: Mutex<Option<HashMap<u64, oneshot::Sender<Frame>>>>,
+    next_call: AtomicU64,
+    /// The top bit of this end's calls.
+    direction: u64,
+    offer: OnceLock<u8>,
+    ended: CancellationToken,
 }
 
 impl Link {
-    pub(crate) fn start(stream: BoxStream) -> Self {
+    pub(crate) fn start(stream: BoxStream, peer: u64, side: Side, endpoint: Arc<Endpoint>) -> Self {
         let (reader, writer) = tokio::io::split(stream);
         let (frames, queue) = mpsc::channel(QUEUE_MAX);
-        let pending = Arc::new(Mutex::new(Some(HashMap::new())));
-        let mut tasks = JoinSet::new();
-        let answers = Arc::clone(&pending);
-        tasks.spawn(async move {
-            tokio::select! {
-                _ = receive(reader, |_, _| ready(None), |frame, _| deliver(&answers, frame)) => {}
-                _ = send(writer, queue) => {}
+        let direction = match side {
+            Side::Dialled { purpose } => {
+                // The queue is empty.
+                let _ = frames.try_send(Frame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() });
+                0
             }
-            // Whoever waits is told by the end of its channel.
-            drop(answers.lock().take());
+            Side::Accepted => REVERSE,
+        };
+        let (pending, next_call) = (Mutex::new(Some(HashMap::new())), AtomicU64::new(direction + 1));
+        let state = Arc::new(LinkState { frames, pending, next_call, direction, offer: OnceLock::new(), ended: CancellationToken::new() });
+        let (mut task, ending) = (JoinSet::new(), Ending(Arc::clone(&state)));
+        task.spawn(async move {
+            let ending = ending;
+            tokio::select! {
+                _ = ending.0.receive(reader, &endpoint) => {}
+                _ = send(writer, queue) => {}
+                () = endpoint.hang_up.cancelled() => {}
+            }
         });
-        Self { frames, pending, numbered: Mutex::new(0), _tasks: tasks }
+        Self { peer, state, _task: task }
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        self.pending.lock().is_none()
+        self.state.pending.lock().is_none()
+    }
+
+    pub(crate) async fn ended(&self) {
+        self.state.ended.cancelled().await;
+    }
+
+    /// The purpose for which the dialling end takes calls over this accepted link, if it does.
+    pub(crate) fn offered_for(&self) -> Option<u8> {
+        self.state.offer.get().copied()
     }
 
     /// Calls the other node.
     pub(crate) async fn call(&self, kind: u8, body: Bytes) -> Result<Frame, CallError> {
         let ended = || CallError::NotSent("the connection has ended".into());
-        let call = {
-            let mut numbered = self.numbered.lock();
-            *numbered += 1;
-            *numbered
-        };
-        let (tell, answer) = oneshot::channel();
-        self.pending.lock().as_mut().ok_or_else(ended)?.insert(call, tell);
-        // A caller that goes away leaves nothing behind.
-        let _forget = Forget { pending: &self.pending, call };
-        self.frames.send(Frame { call, kind, body }).await.map_err(|_| ended())?;
+        let state = &*self.state;
+        let call = state.next_call.fetch_add(1, Ordering::Relaxed);
+        let (sender, answer) = oneshot::channel();
+        state.pending.lock().as_mut().ok_or_else(ended)?.insert(call, sender);
+        let _pending = PendingCall { state, call };
+        state.frames.send(Frame { call, kind, body }).await.map_err(|_| ended())?;
         answer.await.map_err(|_| CallError::Lost)
     }
 }
 
-struct Forget<'a> {
-    pending: &'a Pending,
+/// Fails all pending calls when the link's task ends, also with its runtime.
+struct Ending(Arc<LinkState>);
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        drop(self.0.pending.lock().take());
+        self.0.ended.cancel();
+    }
+}
+
+/// Forgets a call whose caller goes away.
+struct PendingCall<'a> {
+    state: &'a LinkState,
     call: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
-        if let Some(pending) = &mut *self.pending.lock() {
-            pending.remove(&self.call);
+        self.state.take_pending(self.call);
+    }
+}
+
+impl LinkState {
+    fn take_pending(&self, call: u64) -> Option<oneshot::Sender<Frame>> {
+        self.pending.lock().as_mut()?.remove(&call)
+    }
+
+    /// Delivers answers, and answers calls, several at a time, until the connection ends or is silent.
+    async fn receive(&self, mut reader: ReadHalf<BoxStream>, endpoint: &Endpoint) -> io::Result<()> {
+        let mut buffer = BytesMut::with_capacity(64 << 10);
+        let mut calls = JoinSet::new();
+        loop {
+            let head = take(&mut reader, &mut buffer, HEAD_BYTES).await?;
+            let (length, rest) = head.split_first_chunk::<4>().ok_or(io::ErrorKind::InvalidData)?;
+            let (call, kind) = rest.split_first_chunk::<8>().ok_or(io::ErrorKind::InvalidData)?;
+            let (length, call) = (u32::from_le_bytes(*length) as usize, u64::from_le_bytes(*call));
+            if length > FRAME_BYTES_MAX {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            let kind = kind.first().copied().unwrap_or(KEEPALIVE);
+            if kind == KEEPALIVE {
+                if let Some(purpose) = take(&mut reader, &mut buffer, length).await?.first() {
+                    self.offer.get_or_init(|| *purpose);
+                }
+            } else if call & REVERSE == self.direction {
+                let body = take(&mut reader, &mut buffer, length).await?;
+                // The caller may have given up.
+                let _ = self.take_pending(call).map(|caller| caller.send(Frame { call, kind, body }));
+            } else {
+                let handler = endpoint.handler.get().and_then(Weak::upgrade);
+                let room = if let Some(handler) = &handler { handler.room_for(kind, length as u64).await } else { None };
+                let (body, frames) = (take(&mut reader, &mut buffer, length).await?, self.frames.clone());
+                calls.spawn(async move {
+                    let _room = room;
+                    let (kind, body) = match handler {
+                        Some(handler) => handler.answer(kind, body).await,
+                        None => (FAILED, "the node is starting".into()),
+                    };
+                    // The link may have ended.
+                    let _ = frames.send(Frame { call, kind, body }).await;
+                });
+                while calls.try_join_next().is_some() {}
+            }
         }
     }
 }
 
-fn deliver(pending: &Pending, frame: Frame) {
-    let waiting = pending.lock().as_mut().and_then(|pending| pending.remove(&frame.call));
-    if let Some(waiting) = waiting {
-        // It may have given up.
-        let _ = waiting.send(frame);
+async fn take(reader: &mut ReadHalf<BoxStream>, buffer: &mut BytesMut, length: usize) -> io::Result<Bytes> {
+    buffer.reserve(length.saturating_sub(buffer.len()));
+    while buffer.len() < length {
+        more(reader, buffer).await?;
     }
-}
-
-/// What answers calls.
-pub(crate) trait Answers: Clone + Send + Sync + 'static {
-    fn answer(&self, kind: u8, body: Bytes) -> impl Future<Output = (u8, Bytes)> + Send;
-
-    /// Memory for a body that is about to come. Until there is some, nothing more is read of the link.
-    fn room_for(&self, kind: u8, bytes: u64) -> impl Future<Output = Option<Reservation>> + Send;
-}
-
-/// The answering end: answers calls, several at a time, until the link ends.
-pub(crate) async fn answer<A: Answers>(stream: BoxStream, answers: A) {
-    let (reader, writer) = tokio::io::split(stream);
-    let (frames, queue) = mpsc::channel(QUEUE_MAX);
-    let mut calls = JoinSet::new();
-    let take = |Frame { call, kind, body }, room| {
-        let (frames, answers) = (frames.clone(), answers.clone());
-        calls.spawn(async move {
-            let _room = room;
-            let (kind, body) = answers.answer(kind, body).await;
-            // The link may have ended.
-            let _ = frames.send(Frame { call, kind, body }).await;
-        });
-        while calls.try_join_next().is_some() {}
-    };
-    tokio::select! {
-        _ = receive(reader, |kind, bytes| answers.room_for(kind, bytes), take) => {}
-        _ = send(writer, queue) => {}
-    }
-}
-
-/// Gives all frames that come, until the connection ends or is silent.
-async fn receive<R: Future<Output = Option<Reservation>>>(
-    mut reader: ReadHalf<BoxStream>,
-    room_for: impl Fn(u8, u64) -> R,
-    mut take: impl FnMut(Frame, Option<Reservation>),
-) -> io::Result<()> {
-    let mut buffer = BytesMut::with_capacity(64 << 10);
-    loop {
-        while buffer.len() < HEAD_BYTES {
-            more(&mut reader, &mut buffer).await?;
-        }
-        let head = buffer.split_to(HEAD_BYTES);
-        let (length, rest) = head.split_first_chunk::<4>().ok_or(io::ErrorKind::InvalidData)?;
-        let (call, kind) = rest.split_first_chunk::<8>().ok_or(io::ErrorKind::InvalidData)?;
-        let length = u32::from_le_bytes(*length) as usize;
-        if length > FRAME_BYTES_MAX {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        let kind = kind.first().copied().unwrap_or(SIGN_OF_LIFE);
-        let room = room_for(kind, length as u64).await;
-        buffer.reserve(length.saturating_sub(buffer.len()));
-        while buffer.len() < length {
-            more(&mut reader, &mut buffer).await?;
-        }
-        let body = buffer.split_to(length).freeze();
-        if kind != SIGN_OF_LIFE {
-            take(Frame { call: u64::from_le_bytes(*call), kind, body }, room);
-        }
-    }
+    Ok(buffer.split_to(length).freeze())
 }
 
 async fn more(reader: &mut ReadHalf<BoxStream>, buffer: &mut BytesMut) -> io::Result<()> {
@@ -207,14 +257,14 @@ async fn send(writer: WriteHalf<BoxStream>, mut queue: mpsc::Receiver<Frame>) ->
             Ok(frame) => Some(frame),
             Err(_) => {
                 writer.flush().await?;
-                match timeout(SIGN_EVERY, queue.recv()).await {
+                match timeout(KEEPALIVE_EVERY, queue.recv()).await {
                     Ok(Some(frame)) => Some(frame),
                     Ok(None) => return Ok(()),
                     Err(_) => None,
                 }
             }
         };
-        let Frame { call, kind, body } = next.unwrap_or(Frame { call: 0, kind: SIGN_OF_LIFE, body: Bytes::new() });
+        let Frame { call, kind, body } = next.unwrap_or(Frame { call: 0, kind: KEEPALIVE, body: Bytes::new() });
         writer.write_all(&u32::try_from(body.len()).map_err(io::Error::other)?.to_le_bytes()).await?;
         writer.write_all(&call.to_le_bytes()).await?;
         writer.write_all(&[kind]).await?;

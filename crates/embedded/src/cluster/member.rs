@@ -53,8 +53,6 @@ pub(crate) struct Member<E: Replica> {
     /// There is one while this node leads.
     pub(super) writer: watch::Sender<Option<Arc<Writer<E>>>>,
     pub(super) stopping: CancellationToken,
-    /// Ends the links that others made, once they have had their answers.
-    pub(super) hang_up: CancellationToken,
     /// The cluster's nodes as they were named when this one was started.
     pub(super) nodes: Vec<String>,
 }

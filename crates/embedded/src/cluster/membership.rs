@@ -20,11 +20,10 @@ use tokio::time::Instant;
 
 use super::{
     codec::text,
-    introduction::Introduction,
     leader::Leader,
     link::CallError,
     member::Member,
-    messages::{CHANGE_MEMBERS, FAILED, WHO},
+    messages::{CHANGE_MEMBERS, FAILED},
     peers::Purpose,
     raft_types::Types,
     replica::Replica,
@@ -106,8 +105,7 @@ impl<E: Replica> Member<E> {
                 if let Some(lost) = replaces.filter(|lost| !voters.contains(lost)) {
                     return Err(format!("there is no node {lost:016x} in this cluster"));
                 }
-                let asked = self.peers.ask(url, Purpose::Control, WHO, Bytes::new()).await.map_err(|error| format!("{url}: {error}"))?;
-                let who = Introduction::decode(&asked.1.body).map_err(|error| format!("{url}: {error}"))?;
+                let who = self.peers.identify(url).await?;
                 if voters.contains(&who.id) {
                     return Err(format!("{url} is a part of this cluster already"));
                 }

@@ -1,4 +1,8 @@
-//! What nodes ask each other, and the form of Raft's own messages.
+//! The messages between nodes, each with the version that brought it, and the encoding of Raft's own.
+//!
+//! Nodes of two versions share a cluster during an upgrade. A node names its version at the end of its introduction, and `Peers` sends it no
+//! message of a later one. A message may grow at its end, where older nodes stop reading; any other change is a new kind. A new form of log
+//! entries needs the version at all members.
 
 use bytes::Bytes;
 use kvstore_types::{
@@ -12,19 +16,40 @@ use super::{
     raft_types::{Types, Vote},
 };
 
-/// Kinds of calls. Answers have them too.
-pub(crate) const FAILED: u8 = 1;
-pub(crate) const APPEND: u8 = 2;
-pub(crate) const VOTE: u8 = 3;
-pub(crate) const PRE_VOTE: u8 = 4;
-pub(crate) const TRANSFER: u8 = 5;
-pub(crate) const SNAPSHOT_PIECE: u8 = 6;
-pub(crate) const SNAPSHOT_END: u8 = 7;
-pub(crate) const WRITE: u8 = 16;
-pub(crate) const RESTORE: u8 = 17;
-pub(crate) const READ_INDEX: u8 = 18;
-pub(crate) const WHO: u8 = 19;
-pub(crate) const CHANGE_MEMBERS: u8 = 20;
+/// The version of a node that names none.
+pub(crate) const FIRST_VERSION: u32 = 1;
+/// The version of this node.
+pub(crate) const VERSION: u32 = 2;
+
+macro_rules! messages {
+    ($($name:ident $kind:literal since $version:literal)*) => {
+        $(pub(crate) const $name: u8 = $kind;)*
+
+        /// The version that brought a kind of message.
+        pub(crate) const fn version_of(kind: u8) -> u32 {
+            match kind {
+                $($name => $version,)*
+                _ => u32::MAX,
+            }
+        }
+    };
+}
+
+// An answer has the kind of its call, or `FAILED`.
+messages! {
+    FAILED          1 since 1
+    APPEND          2 since 1
+    VOTE            3 since 1
+    PRE_VOTE        4 since 1
+    TRANSFER        5 since 1
+    SNAPSHOT_PIECE  6 since 1
+    SNAPSHOT_END    7 since 1
+    WRITE          16 since 1
+    RESTORE        17 since 1
+    READ_INDEX     18 since 1
+    WHO            19 since 1
+    CHANGE_MEMBERS 20 since 1
+}
 
 pub(crate) fn encode_append(request: &AppendEntriesRequest<Types>) -> Bytes {
     let mut heads = Vec::with_capacity(256);

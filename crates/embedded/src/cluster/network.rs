@@ -1,6 +1,10 @@
 //! Raft's calls to other nodes, over links.
 
-use std::{future::Future, sync::Arc};
+use std::{
+    future::Future,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use kvstore_types::DecodeError;
@@ -24,6 +28,9 @@ use super::{
     raft_types::{Types, Vote},
     snapshot::{Snapshot, SnapshotData, Snapshots},
 };
+
+/// How long a voter counts as slow after a vote that came too late, and how long its early vote is waited for.
+const SLOW_VOTER: Duration = Duration::from_secs(5);
 
 /// Makes connections for Raft.
 #[derive(Clone)]
@@ -92,13 +99,28 @@ impl RaftNetworkV2<Types> for Connection {
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let answer = self.call_within(VOTE, messages::encode_vote(&request), &option).await?;
+        self.peers.note_vote(self.id, Some(Instant::now()));
+        let called = timeout(option.soft_ttl(), self.call(Purpose::Control, VOTE, messages::encode_vote(&request))).await;
+        let answered = called.map_err(|_| unreachable(&CallError::Lost))?;
+        self.peers.note_vote(self.id, None);
+        let answer = answered?;
         messages::decode_voted(&answer).map_err(garbled)
     }
 
+    /// Raft waits for a vote no longer than its shortest election timeout, which a voter with a slow disk misses in each term. Such a voter is
+    /// asked for its vote before the election begins, and has it on disk when Raft asks again. An early request is safe: the voter decides it as
+    /// any other, and only the answer to Raft's own counts.
     async fn pre_vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let answer = self.call_within(PRE_VOTE, messages::encode_vote(&request), &option).await?;
-        messages::decode_voted(&answer).map_err(garbled)
+        let body = messages::encode_vote(&request);
+        let answer = messages::decode_voted(&self.call_within(PRE_VOTE, body.clone(), &option).await?).map_err(garbled)?;
+        let is_slow = self.peers.unanswered_vote(self.id).is_some_and(|begun| begun.elapsed() < SLOW_VOTER);
+        if is_slow && answer.vote_granted && answer.vote != request.vote {
+            let (peers, id, url) = (Arc::clone(&self.peers), self.id, self.url.clone());
+            // Raft drops this future at its timeout.
+            let early = tokio::spawn(async move { timeout(SLOW_VOTER, peers.call(id, &url, Purpose::Control, VOTE, body)).await });
+            let _ = early.await;
+        }
+        Ok(answer)
     }
 
     async fn full_snapshot(

@@ -15,16 +15,14 @@ use kvstore_types::{
     Revision, Timestamp, WriteBatch,
 };
 use openraft::Config;
-use parking_lot::Mutex;
 use tokio::{runtime::Runtime, sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    answering::Answering,
     begin::catch_up,
-    handshake::{self, Secret},
+    handshake::Secrets,
     introduction::Contacts,
-    link::{self, BoxStream},
+    link::BoxStream,
     member::Member,
     network::Network,
     peers::{Connect, Peers},
@@ -42,7 +40,6 @@ use crate::{engine::WriteAvailability, limits::CLOSE_MS_MAX, mutant, reads::Read
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 /// The last answers to other nodes need so long.
 const LAST_ANSWERS: Duration = Duration::from_millis(100);
-const TELL_EVERY: Duration = Duration::from_secs(60);
 const HOUSE_KEEPING_EVERY: Duration = Duration::from_secs(1);
 
 /// Takes connections of other nodes.
@@ -66,6 +63,8 @@ pub struct Membership {
     pub nodes: Vec<String>,
     /// What all of them know, and nobody else.
     pub secret: String,
+    /// A second secret that other nodes may have, while it is rotated.
+    pub secret_also: Option<String>,
     /// The way to the others.
     pub connect: Connect,
 }
@@ -108,10 +107,9 @@ impl<E: Replica> ClusterStore<E> {
         reclaim_every: Option<Duration>,
     ) -> io::Result<(Arc<Self>, Accept)> {
         let Parts { id, engine, log, raft_log, proposals, budget } = parts;
-        let Membership { nodes, secret, connect } = membership;
+        let Membership { nodes, secret, secret_also, connect } = membership;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("raft").enable_all().build()?;
-        let secret = Secret::new(&secret);
-        let peers = Arc::new(Peers::new(id, secret.clone(), connect));
+        let peers = Arc::new(Peers::new(id, Secrets::new(&secret, secret_also.as_deref()), connect));
         let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&log.feed), proposals).map_err(io::Error::other)?;
         // The library would read 64 entries at once, however large they are.
         catch_up(&*engine, &raft_log, &state, raft_log.committed_end()).map_err(io::Error::other)?;
@@ -142,9 +140,9 @@ impl<E: Replica> ClusterStore<E> {
             leader: watch::Sender::default(),
             writer: watch::Sender::new(None),
             stopping: CancellationToken::new(),
-            hang_up: CancellationToken::new(),
             nodes,
         });
+        member.peers.endpoint.handler.get_or_init(|| Arc::downgrade(&member) as _);
         let leaderless = watch::Sender::new(Some(Instant::now()));
         let leaderless_since = leaderless.subscribe();
         let _enter = runtime.enter();
@@ -154,7 +152,11 @@ impl<E: Replica> ClusterStore<E> {
         tokio::spawn(Arc::clone(&member).grow());
         tokio::spawn(keep_house(Arc::clone(&member), leaderless));
         let barrier = ReadBarrier::start(Arc::clone(&member));
-        let accept = accept(Arc::downgrade(&member), secret, runtime.handle().clone());
+        let (peers, handle) = (Arc::clone(&member.peers), runtime.handle().clone());
+        let accept: Accept = Arc::new(move |stream| {
+            let peers = Arc::clone(&peers);
+            handle.spawn(async move { peers.accept(stream).await });
+        });
         drop(_enter);
         Ok((Arc::new(Self { member, barrier, leaderless_since, runtime: Some(runtime) }), accept))
     }
@@ -170,31 +172,6 @@ impl<E: Replica> ClusterStore<E> {
         }
         Ok(self.now())
     }
-}
-
-fn accept<E: Replica>(member: std::sync::Weak<Member<E>>, secret: Secret, runtime: tokio::runtime::Handle) -> Accept {
-    let refused = Arc::new(Mutex::new(None::<Instant>));
-    Arc::new(move |mut stream| {
-        let Some(member) = member.upgrade() else { return };
-        let (secret, refused) = (secret.clone(), Arc::clone(&refused));
-        runtime.spawn(async move {
-            match handshake::answer(&mut stream, member.id, &secret).await {
-                Ok(_) => {
-                    let hang_up = member.hang_up.clone();
-                    tokio::select! {
-                        () = link::answer(stream, Answering(member)) => {}
-                        () = hang_up.cancelled() => {}
-                    }
-                }
-                // It tries again and again.
-                Err(error) if refused.lock().is_none_or(|last| last.elapsed() > TELL_EVERY) => {
-                    *refused.lock() = Some(Instant::now());
-                    tracing::warn!(%error, "a connection that another node began was refused");
-                }
-                Err(_) => {}
-            }
-        });
-    })
 }
 
 /// Publishes gauges, looks after the disk and the log, and notes for how long there was no leader.
@@ -330,7 +307,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         member.hand_over().await;
         // Writes that other nodes sent here are done, and their answers on the way: without them the clients are told "unknown".
         tokio::time::sleep(LAST_ANSWERS).await;
-        member.hang_up.cancel();
+        member.peers.endpoint.hang_up.cancel();
         member.log.stop();
         member.engine.stop_waiting();
         member.log.feed.close();
@@ -359,6 +336,7 @@ impl<E: Replica> Store for ClusterStore<E> {
 impl<E: Replica> Drop for ClusterStore<E> {
     fn drop(&mut self) {
         self.member.stopping.cancel();
+        self.member.peers.endpoint.hang_up.cancel();
         self.member.log.stop();
         self.member.engine.stop_waiting();
         if let Some(runtime) = self.runtime.take() {

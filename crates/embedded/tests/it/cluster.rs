@@ -28,6 +28,10 @@ pub(crate) const NODES: [&str; 3] = ["http://n1", "http://n2", "http://n3"];
 pub(crate) struct Pipes(Arc<Mutex<HashMap<String, Accept>>>);
 
 impl Pipes {
+    pub(crate) fn listen(&self, url: &str, accept: Accept) {
+        self.0.lock().expect("no panic").insert(url.to_owned(), accept);
+    }
+
     pub(crate) fn connect(&self) -> Connect {
         let accepts = self.clone();
         Arc::new(move |url| {
@@ -64,9 +68,9 @@ pub(crate) fn open_node(
     connect: Connect,
     url: &str,
 ) -> Result<Arc<dyn Store>, OpenError> {
-    let membership = Membership { nodes: NODES.map(str::to_owned).to_vec(), secret: "of all three".into(), connect };
+    let membership = Membership { nodes: NODES.map(str::to_owned).to_vec(), secret: "of all three".into(), secret_also: None, connect };
     let (store, accept) = open_cluster(config, clock, membership)?;
-    pipes.0.lock().expect("no panic").insert(url.to_owned(), accept);
+    pipes.listen(url, accept);
     Ok(store)
 }
 
