@@ -21,13 +21,13 @@ pub(crate) struct Hosts {
 }
 
 impl Hosts {
-    pub(crate) fn new(options: &ApiOptions) -> Self {
+    pub(crate) fn new(options: &ApiOptions, needs_token: bool) -> Self {
         let listen = options.listen.ip();
         let own = if listen.is_ipv6() { format!("[{listen}]") } else { listen.to_string() };
         let node = options.node_url.parse::<Uri>().ok().and_then(|url| url.authority().map(|authority| authority.host().to_owned()));
         let mut patterns = HostPattern::parse_all("allowed_hosts", &options.allowed_hosts);
         patterns.extend([own].into_iter().chain(node).filter_map(|host| HostPattern::parse(&host)));
-        Self { patterns, any_address: listen.is_unspecified(), any_name: options.token.is_some() || has_wildcard(&options.allowed_hosts) }
+        Self { patterns, any_address: listen.is_unspecified(), any_name: needs_token || has_wildcard(&options.allowed_hosts) }
     }
 
     /// Checks `Host` and the target's authority.
@@ -85,11 +85,14 @@ mod tests {
 
     #[test]
     fn foreign_hosts_are_refused() {
-        let hosts = Hosts::new(&ApiOptions {
-            allowed_hosts: vec!["kv.example".into(), "other.example:81".into()],
-            listen: ([10, 0, 0, 1], 8000).into(),
-            ..ApiOptions::default()
-        });
+        let hosts = Hosts::new(
+            &ApiOptions {
+                allowed_hosts: vec!["kv.example".into(), "other.example:81".into()],
+                listen: ([10, 0, 0, 1], 8000).into(),
+                ..ApiOptions::default()
+            },
+            false,
+        );
         for host in ["localhost", "LOCALHOST:1", "127.0.0.1:8000", "127.9.9.9", "[::1]:80", "10.0.0.1", "KV.example:9", "other.example:81"]
         {
             assert!(hosts.admits(host), "{host} is ours");
@@ -107,11 +110,8 @@ mod tests {
         ] {
             assert!(!hosts.admits(host), "{host} is foreign");
         }
-        for options in [
-            ApiOptions { allowed_hosts: vec!["*".into()], ..ApiOptions::default() },
-            ApiOptions { token: Some("secret".into()), ..ApiOptions::default() },
-        ] {
-            let hosts = Hosts::new(&options);
+        for (allowed_hosts, needs_token) in [(vec!["*".into()], false), (Vec::new(), true)] {
+            let hosts = Hosts::new(&ApiOptions { allowed_hosts, ..ApiOptions::default() }, needs_token);
             assert!(hosts.admits("any.example:1") && !hosts.admits("a b:x"));
         }
     }

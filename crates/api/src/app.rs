@@ -1,23 +1,13 @@
-//! The middleware around all views: hosts, origins, tokens, shedding, metrics, panics, and the form of errors. It is thin on purpose: a hot
+//! The middleware around all views: hosts, origins, tokens, admission, metrics, panics, and the form of errors. It is thin on purpose: a hot
 //! read spends more time in HTTP than in the store, so nothing here allocates unless something is wrong.
 
-use std::{
-    any::Any,
-    convert::Infallible,
-    net::SocketAddr,
-    panic::AssertUnwindSafe,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Instant,
-};
+use std::{any::Any, convert::Infallible, net::SocketAddr, panic::AssertUnwindSafe, sync::Arc, time::Instant};
 
 use axum::extract::Request;
 use futures_util::FutureExt;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body::Body as _;
-use kvstore_service::{Budget, Caller, Reason, Service};
+use kvstore_service::{Budget, Caller, Demand, Reason, Service};
 use kvstore_types::limits::HEADERS_MAX;
 use tower::{Layer, ServiceExt};
 use tower_http::cors::CorsLayer;
@@ -47,12 +37,9 @@ pub struct App {
 }
 
 impl App {
-    /// The API over a service. Metrics go to the recorder that is installed when this is called.
+    /// The API over a service, which has its own token by now if it needs one. Metrics go to the recorder that is installed when this is called.
     #[must_use]
     pub fn new(service: Service, options: ApiOptions) -> Self {
-        if let Some(token) = &options.token {
-            service.known_tokens().set_own(token);
-        }
         let api = Shared::new(service, options, openapi::document());
         Self { cors: api.origins.cors(), api: Arc::new(api), peer: None }
     }
@@ -60,16 +47,6 @@ impl App {
     /// The same for one connection.
     pub(crate) fn with_peer(&self, peer: Option<SocketAddr>) -> Self {
         Self { peer, ..self.clone() }
-    }
-
-    /// A request waits for its client to go on with the body: it is not counted as under way, or a few bytes each would stop all others.
-    pub(crate) fn pause(&self) {
-        self.api.service.admission().pause();
-    }
-
-    /// It goes on.
-    pub(crate) fn resume(&self) {
-        self.api.service.admission().resume();
     }
 
     /// Ends all waiting for changes.
@@ -124,7 +101,7 @@ async fn answer(api: &Shared, peer: Option<SocketAddr>, request: Request) -> Res
         sent_id: request_id::sent(request.headers()),
         logged: request_log::is_on().then(|| Logged::new(peer, &request)),
     };
-    let result = exchange.run(api, guarded(api, &exchange, route, request)).await;
+    let result = catching(guarded(api, &exchange, route, request)).await;
     exchange.finish(api, result)
 }
 
@@ -141,13 +118,6 @@ impl Exchange {
     /// One without an id that is not logged.
     pub(crate) fn plain(operation: Operation) -> Self {
         Self { operation, started: Instant::now(), sent_id: None, logged: None }
-    }
-
-    /// Does the work, and answers for it where it panics.
-    pub(crate) async fn run<T>(&self, api: &Shared, work: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
-        let _in_flight = Counted::new(&api.in_flight);
-        let result = AssertUnwindSafe(work).catch_unwind().await;
-        result.unwrap_or_else(|panic| Err(Problem::panicked(panic_message(&*panic))))
     }
 
     /// Counts the answer.
@@ -195,17 +165,19 @@ async fn guarded(api: &Shared, exchange: &Exchange, route: Result<Operation, NoR
     }
     api.hosts.check(request.version(), request.uri(), request.headers())?;
     let is_guarded = route.as_ref().unwrap_or(&Operation::Unknown).is_guarded(request.method());
-    if is_guarded && api.options.token.is_none() {
+    if is_guarded && !api.needs_token {
         api.origins.check(request.headers())?;
     }
     let (caller, link) = match &route {
-        Ok(operation) if operation.is_open() => (Arc::clone(Caller::unrestricted()), None),
+        Ok(operation) if operation.is_open() => (Arc::clone(Caller::anonymous()), None),
         _ => api.caller_of(&mut request, exchange.operation)?,
     };
     if let Some(logged) = &exchange.logged {
         let _ = logged.caller.set(Arc::clone(&caller));
     }
-    caller.take_turn()?;
+    // The memory of a body is reserved as it arrives.
+    let demand = if exchange.operation.can_be_shed() { Demand::Entries { bytes: 0 } } else { Demand::Control };
+    let session = api.service.enter(&caller, demand).map_err(|error| Problem::from(error).close_if_overloaded())?;
     let operation = route.map_err(|no_route| match no_route {
         NoRoute::Path => Problem::new(Kind::UnknownPath, "There is nothing at this path; keys are at /kv-store/v1/kv/<key>/."),
         NoRoute::Method(allowed) => {
@@ -216,9 +188,7 @@ async fn guarded(api: &Shared, exchange: &Exchange, route: Result<Operation, NoR
             }
         }
     })?;
-    let admitted = operation.can_be_shed().then(|| api.service.admission().admit()).transpose();
-    let _admitted = admitted.map_err(|error| Problem::from(error).close())?;
-    let mut response = views::call(&api.of(&caller), operation, request).await?;
+    let mut response = views::call(&api.of(session), operation, request).await?;
     if let Some(link) = link {
         link.add_headers(&mut response);
     }
@@ -231,20 +201,9 @@ fn has_other_coding(headers: &HeaderMap) -> bool {
     codings.next().is_some_and(|coding| !coding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked") || codings.next().is_some())
 }
 
-/// One more, until it is dropped.
-struct Counted<'a>(&'a AtomicUsize);
-
-impl<'a> Counted<'a> {
-    fn new(counter: &'a AtomicUsize) -> Self {
-        counter.fetch_add(1, Ordering::Relaxed);
-        Self(counter)
-    }
-}
-
-impl Drop for Counted<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
+/// Does the work, and answers for it where it panics.
+pub(crate) async fn catching<T>(work: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
+    AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| Err(Problem::panicked(panic_message(&*panic))))
 }
 
 /// Turns a problem into the answer, and logs what the answer does not say.

@@ -14,18 +14,10 @@ use crate::{
 };
 
 impl Shared {
-    /// The caller that a header names, by its bearer token.
-    ///
-    /// # Errors
-    /// 401, or 503 where the tokens can't be read now.
-    pub(crate) fn caller(&self, authorization: Option<&[u8]>) -> Result<Arc<Caller>, Problem> {
-        self.service.known_tokens().caller(bearer_token(authorization)).map_err(unauthorized)
-    }
-
     /// The caller of a request, and the link that it came by, whose parameters are taken out of its URL.
     ///
     /// # Errors
-    /// As for [`Self::caller`].
+    /// 401, or 503 where the tokens can't be read now.
     pub(crate) fn caller_of(&self, request: &mut Request, operation: Operation) -> Result<(Arc<Caller>, Option<Link>), Problem> {
         let uri = request.uri().path_and_query().map_or("", |uri| uri.as_str());
         if let Some((target, signature)) = link::split_last(uri, link::SIGNATURE) {
@@ -56,7 +48,8 @@ impl Shared {
     }
 }
 
-fn bearer_token(authorization: Option<&[u8]>) -> Option<&[u8]> {
+/// The token in the value of an `Authorization` header.
+pub(crate) fn bearer_token(authorization: Option<&[u8]>) -> Option<&[u8]> {
     let (scheme, token) = authorization?.split_at_checked(7)?;
     (scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty()).then_some(token)
 }

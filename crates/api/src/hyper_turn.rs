@@ -79,7 +79,7 @@ impl HyperTurn<'_> {
             // An empty body costs no allocation.
             let receive = move |body: Incoming| match body.is_end_stream() {
                 true => Body::empty(),
-                false => Body::new(Receiving::new(body, Arc::clone(watch), app.clone(), keeps_alive)),
+                false => Body::new(Receiving::new(body, Arc::clone(watch), keeps_alive)),
             };
             let ready_answer = ready_answer.lock().unwrap_or_else(PoisonError::into_inner).take();
             async move {

@@ -35,6 +35,6 @@ mod watched_bodies;
 
 pub use app::App;
 pub use cluster_link::TakeLink;
-pub use kvstore_net::TlsConfig;
+pub use kvstore_net::{ConnectionLimit, TlsConfig};
 pub use options::ApiOptions;
 pub use serve::{ServeOptions, serve};

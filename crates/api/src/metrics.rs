@@ -5,7 +5,7 @@
 use std::{sync::OnceLock, time::Duration};
 
 use http::StatusCode;
-use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
+use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
 
 use crate::operation::Operation;
 
@@ -28,9 +28,6 @@ struct PerOperation {
 /// Handles of all metrics of requests.
 pub(crate) struct Metrics {
     operations: Vec<PerOperation>,
-    pub(crate) in_flight: Gauge,
-    pub(crate) in_flight_bytes: Gauge,
-    pub(crate) listeners: Gauge,
 }
 
 impl Metrics {
@@ -50,12 +47,7 @@ impl Metrics {
             alerted.iter().for_each(|status| handles.count(*status, 0));
             handles
         });
-        Self {
-            operations: operations.collect(),
-            in_flight: gauge!("kvstore_requests_in_flight"),
-            in_flight_bytes: gauge!("kvstore_in_flight_bytes"),
-            listeners: gauge!("kvstore_listeners"),
-        }
+        Self { operations: operations.collect() }
     }
 
     /// Counts an answer.
@@ -80,7 +72,4 @@ impl PerOperation {
 fn describe() {
     describe_counter!("kvstore_requests_total", "Requests answered, by operation and status.");
     describe_histogram!("kvstore_request_duration_seconds", metrics::Unit::Seconds, "Time from a request's head to its answer's head.");
-    describe_gauge!("kvstore_requests_in_flight", "Requests being answered.");
-    describe_gauge!("kvstore_listeners", "Clients that wait for changes.");
-    describe_gauge!("kvstore_in_flight_bytes", metrics::Unit::Bytes, "Bytes of bodies and answers in flight.");
 }

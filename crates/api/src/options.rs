@@ -10,8 +10,6 @@ use crate::{
 /// What the API needs beside the service.
 #[derive(Clone)]
 pub struct ApiOptions {
-    /// The bearer token that every request but health probes must carry; `None` asks for none.
-    pub token: Option<String>,
     /// Hosts, with or without a port, that a request may be addressed to, beside loopback and the listen address.
     pub allowed_hosts: Vec<String>,
     /// The address that the server listens on.
@@ -40,7 +38,6 @@ impl ApiOptions {
 impl Default for ApiOptions {
     fn default() -> Self {
         Self {
-            token: None,
             allowed_hosts: Vec::new(),
             listen: SocketAddr::from(([127, 0, 0, 1], 8000)),
             cors_origins: Vec::new(),

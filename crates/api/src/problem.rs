@@ -212,6 +212,11 @@ impl Problem {
         self.header(header::CONNECTION, HeaderValue::from_static("close"))
     }
 
+    /// The same for a request that is shed: its connection is load too.
+    pub(crate) fn close_if_overloaded(self) -> Self {
+        if self.0.kind == Kind::Overloaded { self.close() } else { self }
+    }
+
     fn retry_later(self) -> Self {
         self.header(header::RETRY_AFTER, HeaderValue::from_static("1"))
     }

@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
 use kvstore_net::{
-    BUFFER_BYTES_MAX, Closing, End, GuardedIo, ListenerOptions, Place, Protocol, SendTimeouts, Serves, Stream, Tls, TlsConfig, Watch,
-    listen,
+    BUFFER_BYTES_MAX, Closing, ConnectionLimit, End, GuardedIo, ListenerOptions, Place, Protocol, SendTimeouts, Serves, Stream, Tls,
+    TlsConfig, Watch, listen,
 };
 use kvstore_service::{Budget, Reason};
 use kvstore_types::limits;
@@ -36,8 +36,8 @@ const WITHOUT_TLS: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain;
 /// Limits of serving.
 #[derive(Clone)]
 pub struct ServeOptions {
-    /// Connections held at one time. A new one takes the place of the one that was idle longest; where none is idle, it may only probe.
-    pub max_connections: usize,
+    /// The connection limit, which the listeners of other protocols share.
+    pub connections: ConnectionLimit,
     /// Time for the head of a request to arrive; also how long an idle connection is kept.
     pub header_timeout: Duration,
     /// Time in which a write of an answer must make progress.
@@ -51,7 +51,7 @@ pub struct ServeOptions {
 impl Default for ServeOptions {
     fn default() -> Self {
         Self {
-            max_connections: limits::CONNECTIONS_MAX_DEFAULT,
+            connections: ConnectionLimit::new(limits::CONNECTIONS_MAX_DEFAULT),
             header_timeout: Duration::from_millis(HEADER_TIMEOUT_MS_DEFAULT),
             send_timeout: Duration::from_millis(SEND_TIMEOUT_MS_DEFAULT),
             drain: Duration::from_millis(limits::DRAIN_MS_MAX_DEFAULT),
@@ -69,7 +69,7 @@ impl Default for ServeOptions {
 pub fn serve(listener: TcpListener, app: App, options: ServeOptions, shutdown: CancellationToken) -> BoxFuture<'static, io::Result<usize>> {
     // A handshake has the time that a head has.
     let tls = options.tls.clone().map(|config| Tls { config, handshake_timeout: options.header_timeout });
-    let limits = ListenerOptions { max_connections: options.max_connections, drain: options.drain, tls };
+    let limits = ListenerOptions { connections: options.connections.clone(), drain: options.drain, tls };
     Box::pin(async move { Ok(listen(listener, Http::new(app, &options), limits, shutdown).await) })
 }
 

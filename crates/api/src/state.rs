@@ -1,12 +1,9 @@
 //! `Api`: what a view has: the operations as its caller may use them, and the state that all views share.
 
-use std::{
-    ops::Deref,
-    sync::{LazyLock, atomic::AtomicUsize},
-};
+use std::{ops::Deref, sync::LazyLock};
 
 use bytes::Bytes;
-use kvstore_service::{Caller, Service, Session};
+use kvstore_service::{Service, Session};
 
 use crate::{allowed_hosts::Hosts, leaving::Leaving, metrics::Metrics, options::ApiOptions, origins::Origins};
 
@@ -39,26 +36,27 @@ pub(crate) struct Shared {
     pub(crate) metrics: Metrics,
     pub(crate) leaving: Leaving,
     pub(crate) document: Document,
-    /// Requests under way.
-    pub(crate) in_flight: AtomicUsize,
+    /// Whether the server has a token of its own.
+    pub(crate) needs_token: bool,
 }
 
 impl Shared {
-    /// The API for a caller.
-    pub(crate) const fn of<'a>(&'a self, caller: &'a Caller) -> Api<'a> {
-        Api { service: self.service.session(caller), shared: self }
+    /// The API for an admitted request.
+    pub(crate) const fn of<'a>(&'a self, session: Session<'a>) -> Api<'a> {
+        Api { service: session, shared: self }
     }
 
     pub(crate) fn new(service: Service, options: ApiOptions, document: Document) -> Self {
+        let needs_token = service.known_tokens().has_own();
         Self {
             service,
-            hosts: Hosts::new(&options),
+            hosts: Hosts::new(&options, needs_token),
             origins: Origins::new(&options.cors_origins),
             options,
             metrics: Metrics::new(),
             leaving: Leaving::new(),
             document,
-            in_flight: AtomicUsize::new(0),
+            needs_token,
         }
     }
 }

@@ -12,35 +12,17 @@ use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use kvstore_net::Watch;
 
-use crate::app::App;
-
 /// The body of a request, which tells when the client is waited for.
 pub(crate) struct Receiving {
     body: Incoming,
     watch: Arc<Watch>,
-    app: App,
-    is_paused: bool,
     /// Whether another request may come behind it.
     keeps_alive: bool,
 }
 
 impl Receiving {
-    pub(crate) fn new(body: Incoming, watch: Arc<Watch>, app: App, keeps_alive: bool) -> Self {
-        Self { body, watch, app, is_paused: false, keeps_alive }
-    }
-
-    fn waits(&mut self, waits: bool) {
-        if self.is_paused == waits {
-            return;
-        }
-        self.is_paused = waits;
-        if waits {
-            self.watch.seat.waits_for_client();
-            self.app.pause();
-        } else {
-            self.watch.seat.goes_on();
-            self.app.resume();
-        }
+    pub(crate) fn new(body: Incoming, watch: Arc<Watch>, keeps_alive: bool) -> Self {
+        Self { body, watch, keeps_alive }
     }
 }
 
@@ -50,7 +32,11 @@ impl http_body::Body for Receiving {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
-        self.waits(frame.is_pending());
+        if frame.is_pending() {
+            self.watch.seat.waits_for_client();
+        } else {
+            self.watch.seat.goes_on();
+        }
         if matches!(frame, Poll::Ready(None)) {
             self.watch.set_between(self.keeps_alive);
         }
@@ -68,7 +54,7 @@ impl http_body::Body for Receiving {
 
 impl Drop for Receiving {
     fn drop(&mut self) {
-        self.waits(false);
+        self.watch.seat.goes_on();
     }
 }
 

@@ -42,11 +42,13 @@ pub enum End<T> {
     Cut,
 }
 
-impl Closing {
-    pub(crate) fn new() -> Self {
+impl Default for Closing {
+    fn default() -> Self {
         Self { drain: Stop::default(), cut: Stop::default(), cut_count: AtomicUsize::new(0), lingering: Semaphore::new(LINGERING_MAX) }
     }
+}
 
+impl Closing {
     /// Whether the server stops.
     #[must_use]
     pub fn is_draining(&self) -> bool {
@@ -82,6 +84,7 @@ impl Closing {
                 return Poll::Pending;
             }
             is_registered = true;
+            seat.task.get_or_init(|| cx.waker().clone());
             if cut.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(End::Cut);
             }

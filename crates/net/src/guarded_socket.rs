@@ -4,6 +4,7 @@
 //! protocol notes in the `Watch`.
 
 use std::{
+    future::poll_fn,
     io::{self, IoSlice},
     pin::Pin,
     sync::{Arc, atomic::Ordering},
@@ -48,7 +49,7 @@ pub struct GuardedIo<S, R> {
     is_waiting: bool,
     /// The reader that waits meanwhile.
     reader: Option<Waker>,
-    /// What another protocol has read and left.
+    /// What was read ahead, or what another protocol has read and left.
     unread: Bytes,
     /// Whether another protocol wants a request that begins with these bytes.
     wants: fn(&[u8]) -> bool,
@@ -121,6 +122,32 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
             self.held *= 2;
         }
         is_there
+    }
+}
+
+impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
+    /// Awaits the work of a request, or returns `None` once its client has gone: the work is to be dropped then, with its places in
+    /// queues. The socket is watched for slow requests alone, so quick ones pay nothing, and are answered to a client that has closed
+    /// only its sending side. Bytes that come meanwhile are kept for the next read.
+    pub fn unless_abandoned<F: Future>(&mut self, mut work: Pin<&mut F>) -> impl Future<Output = Option<F::Output>> {
+        poll_fn(move |cx| match work.as_mut().poll(cx) {
+            Poll::Pending if self.watch.seat.is_slow() && self.has_peer_gone(cx) => Poll::Ready(None),
+            polled => polled.map(Some),
+        })
+    }
+
+    /// Reads ahead to the end of the stream, but not beyond `FREE_BYTES`.
+    fn has_peer_gone(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut piece = [0; FREE_BYTES / 2];
+        while self.unread.len() < FREE_BYTES {
+            let mut piece = ReadBuf::new(&mut piece);
+            match Pin::new(&mut self.stream).poll_read(cx, &mut piece) {
+                Poll::Pending => break,
+                Poll::Ready(Ok(())) if !piece.filled().is_empty() => self.unread = [&*self.unread, piece.filled()].concat().into(),
+                Poll::Ready(_) => return true,
+            }
+        }
+        false
     }
 }
 

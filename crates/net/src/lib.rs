@@ -15,7 +15,7 @@ mod watch;
 pub use closing::{Closing, End};
 pub use guarded_socket::{BUFFER_BYTES_MAX, GuardedIo, SendTimeouts};
 pub use listener::{ListenerOptions, Protocol, Serves, listen};
-pub use places::{Place, Seat};
+pub use places::{ConnectionLimit, Place, Seat};
 pub use stream::Stream;
 pub use tls::{Tls, TlsConfig};
 pub use watch::Watch;

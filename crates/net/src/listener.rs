@@ -10,7 +10,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     closing::Closing,
     metrics::ConnectionMetrics,
-    places::{Place, Places},
+    places::{ConnectionLimit, Place, Places, SWEEP_INTERVAL},
     stream::Stream,
     tls::{Handshake, Tls},
 };
@@ -23,8 +23,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Limits of a listener.
 #[derive(Clone)]
 pub struct ListenerOptions {
-    /// Connections held at one time. A new one takes the place of the one that was idle longest; where none is idle, it may only probe.
-    pub max_connections: usize,
+    /// The connection limit, which other listeners may share.
+    pub connections: ConnectionLimit,
     /// How long a shutdown waits for requests under way.
     pub drain: Duration,
     /// What encrypts the connections; `None` leaves them as they are.
@@ -65,13 +65,18 @@ struct Shared<P> {
 
 /// Serves until `shutdown` is cancelled, then drains within the limit. Returns how many connections were cut.
 pub async fn listen<P: Protocol>(listener: TcpListener, protocol: P, options: ListenerOptions, shutdown: CancellationToken) -> usize {
-    let shared = Arc::new(Shared { protocol, tls: options.tls, closing: Closing::new(), metrics: ConnectionMetrics::new() });
-    let (places, probes) = (Places::new(options.max_connections), Places::new(PROBES_MAX));
+    let shared = Arc::new(Shared { protocol, tls: options.tls, closing: Closing::default(), metrics: ConnectionMetrics::new() });
+    let (places, probes) = (options.connections.0, Places::new(PROBES_MAX));
+    let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
     let tracker = TaskTracker::new();
     loop {
         let accepted = tokio::select! {
             biased;
             () = shutdown.cancelled() => break,
+            _ = sweeps.tick() => {
+                places.sweep();
+                continue;
+            }
             accepted = listener.accept() => accepted,
         };
         let stream = match accepted {

@@ -7,9 +7,10 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     },
+    task::Waker,
     time::{Duration, Instant},
 };
 
@@ -24,6 +25,29 @@ const LEAVING_WAIT: Duration = Duration::from_millis(10);
 const MOMENT: Duration = Duration::from_secs(1);
 /// How long a look through all connections counts: it takes too long to have one for each new connection.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// Time between two sweeps for slow requests. A sweep stands in for a timer, which each request would have to set.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
+/// A request that so many sweeps have met is slow.
+const SWEEPS_OF_SLOW: u8 = 2;
+
+/// The connections that are held at one time, by all listeners that have a clone of it. A new one takes the place of the one that was
+/// idle longest; where none is idle, it may only probe.
+#[derive(Debug, Clone)]
+pub struct ConnectionLimit(pub(crate) Arc<Places>);
+
+impl ConnectionLimit {
+    /// Room for this many.
+    #[must_use]
+    pub fn new(max: usize) -> Self {
+        Self(Places::new(max))
+    }
+
+    /// How many there is room for.
+    #[must_use]
+    pub fn max(&self) -> usize {
+        self.0.max
+    }
+}
 
 /// What a connection does, which its own task notes, and whether it is to close. Times are nanoseconds since the epoch.
 #[derive(Debug)]
@@ -36,6 +60,10 @@ pub struct Seat {
     /// Whether it is asked to close, which `ask` wakes it for.
     is_asked: AtomicBool,
     pub(crate) ask: Notify,
+    /// Sweeps that have met the request under way.
+    sweeps: AtomicU8,
+    /// The task of the connection, which is woken once its request is slow.
+    pub(crate) task: OnceLock<Waker>,
 }
 
 const NEVER: u64 = 0;
@@ -52,7 +80,8 @@ enum Free {
 impl Seat {
     fn new(epoch: Instant) -> Self {
         let never = || AtomicU64::new(NEVER);
-        let new = Self { epoch, idle_since: never(), stalled_since: never(), is_asked: AtomicBool::new(false), ask: Notify::new() };
+        let (is_asked, ask, sweeps, task) = Default::default();
+        let new = Self { epoch, idle_since: never(), stalled_since: never(), is_asked, ask, sweeps, task };
         new.ended();
         new
     }
@@ -64,6 +93,12 @@ impl Seat {
     /// A request has come.
     pub(crate) fn began(&self) {
         self.idle_since.store(NEVER, Ordering::Relaxed);
+        self.sweeps.store(0, Ordering::Relaxed);
+    }
+
+    /// Whether the request under way has waited for a whole `SWEEP_INTERVAL`.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.sweeps.load(Ordering::Relaxed) >= SWEEPS_OF_SLOW
     }
 
     /// Its answer is complete, though not all of it may have left.
@@ -148,6 +183,7 @@ struct Taken {
     free: Vec<(Free, u64, u64)>,
     looked_at: Option<Instant>,
     found_none: bool,
+    swept_at: Option<Instant>,
 }
 
 impl Places {
@@ -180,6 +216,21 @@ impl Places {
         let seat = Arc::new(Seat::new(self.epoch));
         taken.by_id.insert(id, Arc::clone(&seat));
         Some(Place { places: Arc::clone(self), id, evicts, seat })
+    }
+
+    /// Wakes the connections whose requests have become slow.
+    pub(crate) fn sweep(&self) {
+        let mut taken = self.lock();
+        // Each listener calls this, and a timer that was held up fires several times.
+        if taken.swept_at.is_some_and(|at| at.elapsed() < SWEEP_INTERVAL * 3 / 4) {
+            return;
+        }
+        taken.swept_at = Some(Instant::now());
+        for seat in taken.by_id.values().filter(|seat| seat.idle_since.load(Ordering::Relaxed) == NEVER && !seat.is_slow()) {
+            if seat.sweeps.fetch_add(1, Ordering::Relaxed) + 1 == SWEEPS_OF_SLOW {
+                seat.task.get().into_iter().for_each(Waker::wake_by_ref);
+            }
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Taken> {

@@ -14,6 +14,9 @@ use crate::{
     watch::Watch,
 };
 
+/// The first byte that a TLS client sends (RFC 8446, 5.1).
+const HANDSHAKE_RECORD: u8 = 0x16;
+
 /// Gives the settings for the next connection, so that a certificate can be replaced.
 pub type TlsConfig = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 
@@ -58,8 +61,7 @@ impl Tls {
         if stream.peek(&mut first).await? == 0 {
             return Ok(Handshake::Gone);
         }
-        // A record of TLS begins with its type, which is no letter.
-        if first.iter().all(u8::is_ascii_alphabetic) {
+        if first != [HANDSHAKE_RECORD] {
             return Ok(Handshake::Plain(stream));
         }
         let stream = TlsAcceptor::from((self.config)()).accept(stream).await?;

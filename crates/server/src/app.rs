@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::Context;
-use kvstore_api::{ApiOptions, App, ServeOptions, TakeLink};
+use kvstore_api::{ApiOptions, App, ConnectionLimit, ServeOptions, TakeLink};
 use kvstore_embedded::{ChangesKept, EmbeddedConfig, open_cluster, open_embedded};
 use kvstore_postgres::{
     CacheConfig, DatabaseFacts, DatabaseParts, Distributed, Migrate, PostgresConfig, RedisFacts, distribute_postgres, examine_postgres,
@@ -109,10 +109,13 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
     let (store, links) = open_store(settings, plan, &budget.part(plan.answers)).await?;
     let mut serve_options = serve_options(settings);
     // The other half of the connections is for those who don't stay.
-    let listeners_max = serve_options.max_connections / 2;
+    let listeners_max = serve_options.connections.max() / 2;
     let limits =
         Limits { value_bytes_max: settings.max_value_bytes, body_bytes_max: settings.max_body_bytes, listeners_max, ..Limits::default() };
     let service = Service::new(Arc::clone(&store), budget, limits).beside(nodes::watch(settings.other_nodes()?));
+    if let Some(token) = &settings.token {
+        service.known_tokens().set_own(token);
+    }
 
     // A node of a cluster has no others to ask until it serves.
     service.learn_tokens(if links.is_some() { Consistency::Stale } else { Consistency::Linearizable }).await;
@@ -353,7 +356,6 @@ async fn close(store: &dyn Store) -> Result<(), Fatal> {
 
 fn api_options(settings: &Settings, address: SocketAddr, render_metrics: Arc<dyn Fn() -> String + Send + Sync>) -> ApiOptions {
     ApiOptions {
-        token: settings.token.clone(),
         allowed_hosts: settings.allowed_hosts.clone(),
         listen: address,
         cors_origins: settings.cors_origins.clone(),
@@ -369,7 +371,11 @@ fn api_options(settings: &Settings, address: SocketAddr, render_metrics: Arc<dyn
 fn serve_options(settings: &Settings) -> ServeOptions {
     let fit = usize::try_from(settings.memory_mb).unwrap_or(usize::MAX).saturating_mul(CONNECTIONS_PER_MB_MAX);
     let max_connections = resources::connections_max(settings.max_connections).min(fit);
-    ServeOptions { max_connections, drain: Duration::from_millis(settings.drain_ms), ..ServeOptions::default() }
+    ServeOptions {
+        connections: ConnectionLimit::new(max_connections),
+        drain: Duration::from_millis(settings.drain_ms),
+        ..ServeOptions::default()
+    }
 }
 
 fn announce(settings: &Settings, address: SocketAddr, encryption: Option<&Encryption>) {

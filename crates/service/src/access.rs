@@ -36,9 +36,15 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// One that may do everything.
+    /// A caller without rights, for requests that need no token: probes, documents, a protocol's handshake.
     #[must_use]
-    pub fn unrestricted() -> &'static Arc<Self> {
+    pub fn anonymous() -> &'static Arc<Self> {
+        static ONE: LazyLock<Arc<Caller>> = LazyLock::new(|| Arc::new(Caller::new(OF_SERVER, Vec::new(), None)));
+        &ONE
+    }
+
+    /// The caller of a server without tokens.
+    pub(crate) fn unrestricted() -> &'static Arc<Self> {
         static ONE: LazyLock<Arc<Caller>> = LazyLock::new(|| Arc::new(Caller::with_all_rights()));
         &ONE
     }
@@ -113,14 +119,15 @@ impl Caller {
         self.ended.clone()
     }
 
-    /// Counts a request.
-    ///
-    /// # Errors
-    /// There were too many within a second.
-    pub fn take_turn(&self) -> Result<(), ServiceError> {
-        match &self.rate {
-            Some(rate) if rate.check().is_err() => Err(Reason::RateLimited.into()),
-            _ => Ok(()),
+    /// Counts commands for the rate limit. Returns how many of them it allows.
+    pub(crate) fn take_turns(&self, commands: usize) -> Result<usize, Reason> {
+        let Some(rate) = &self.rate else { return Ok(commands) };
+        if u32::try_from(commands).ok().and_then(NonZeroU32::new).is_some_and(|all| matches!(rate.check_n(all), Ok(Ok(())))) {
+            return Ok(commands);
+        }
+        match (0..commands).take_while(|_| rate.check().is_ok()).count() {
+            0 if commands > 0 => Err(Reason::RateLimited),
+            some => Ok(some),
         }
     }
 

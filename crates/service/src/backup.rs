@@ -70,7 +70,7 @@ impl Service {
     pub(crate) async fn begin_backup(&self, ended: &CancellationToken) -> Result<BackupAnswer, ServiceError> {
         let turn = self.backups.take(Instant::now(), ended).ok_or(ServiceError::BackupUnderWay)?;
         // One piece more is being filled.
-        let pieces = self.admission().reserve((BACKUP_PIECE_BYTES * (BACKUP_PIECES_MAX + 1)) as u64)?;
+        let pieces = self.reserve((BACKUP_PIECE_BYTES * (BACKUP_PIECES_MAX + 1)) as u64)?;
         // A task of its own: where the caller goes away or has waited enough, the copy is made all the same, and the turn is its until then.
         let store = Arc::clone(&self.store);
         let making = tokio::spawn(async move { (store.checkpoint().await, turn, pieces) });

@@ -99,12 +99,6 @@ impl Session<'_> {
 }
 
 impl Service {
-    /// How many wait for changes.
-    #[must_use]
-    pub fn listeners(&self) -> usize {
-        self.limits().listeners_max - self.listeners.available_permits()
-    }
-
     /// Ends all waiting for changes: for a shutdown.
     pub fn stop_listeners(&self) {
         self.stopping.cancel();

@@ -1,13 +1,13 @@
-//! The service tier: the operations of kvstore, a file each. It holds what every door must enforce (rights, limits, the
-//! byte budget, shutting down), and knows neither HTTP nor SQL.
+//! The service tier: the operations of kvstore, a file each. It holds what every protocol must enforce (rights, limits, the
+//! byte budget, shutting down), and knows neither HTTP nor SQL. A protocol begins with [`Service::enter`].
 
 mod access;
 mod access_document;
-mod admission;
 mod backup;
 mod backup_record;
 mod backup_turns;
 mod batch;
+mod caller_cache;
 mod changes;
 mod delete_range;
 mod delete_value;
@@ -16,6 +16,7 @@ mod grant;
 mod health;
 mod limits;
 mod links;
+mod load;
 mod manage_tokens;
 mod members;
 mod nodes;
@@ -37,11 +38,11 @@ mod uploads;
 
 pub use access::Caller;
 pub use access_document::{NewToken, TokenRecord};
-pub use admission::{Admission, Admitted};
 pub use backup::BackupAnswer;
 pub use backup_record::BackupHealth;
 pub use backup_turns::Transfer;
 pub use batch::{BatchAnswer, BatchItem};
+pub use caller_cache::CallerCache;
 pub use changes::{ChangesPage, ChangesQuery, Listener};
 pub use delete_range::DeletedRange;
 pub use delete_value::{DeleteAnswer, DeleteValue};
@@ -64,6 +65,6 @@ pub use refusals::PendingRefusal;
 pub use right::Right;
 pub use scheduled_backups::BackupSchedule;
 pub use service::{Limits, Service};
-pub use session::Session;
+pub use session::{Demand, Pause, Session};
 pub use tokens::{Tokens, Unauthenticated};
 pub use uploads::Upload;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{Budget, Clock, Store, SystemClock};
+use kvstore_storage::{Budget, Clock, Reason, Reservation, Store, SystemClock};
 use kvstore_types::{Consistency, FailedCondition, Outcome, Revision, Timestamp, UnfitItem, WriteBatch, limits};
 
 use tokio::sync::Semaphore;
@@ -10,11 +10,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     OtherNodes, ServiceError, Tokens,
-    admission::Admission,
     backup_record::BackupRecord,
     backup_turns::Turns,
     limits::{LISTENERS_MAX_DEFAULT, REQUESTS_MAX_DEFAULT},
+    load::Load,
     refusals,
+    uploads::Uploads,
 };
 
 /// Limits that settings can change.
@@ -46,7 +47,9 @@ impl Default for Limits {
 pub struct Service {
     pub(crate) store: Arc<dyn Store>,
     limits: Limits,
-    admission: Arc<Admission>,
+    budget: Budget,
+    pub(crate) load: Arc<Load>,
+    pub(crate) uploads: Arc<Uploads>,
     tokens: Arc<Tokens>,
     clock: Arc<dyn Clock>,
     pub(crate) backups: Arc<Turns>,
@@ -66,7 +69,9 @@ impl Service {
             limits,
             tokens: Arc::default(),
             clock: Arc::new(SystemClock::default()),
-            admission: Arc::new(Admission::new(limits.requests_max, budget)),
+            budget,
+            load: Arc::new(Load::new()),
+            uploads: Arc::default(),
             backups: Arc::default(),
             backup_record: BackupRecord::default(),
             others: OtherNodes::default(),
@@ -100,8 +105,12 @@ impl Service {
 
     /// The byte budget for what is in flight.
     #[must_use]
-    pub fn budget(&self) -> &Budget {
-        &self.admission.budget
+    pub const fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    pub(crate) fn reserve(&self, bytes: u64) -> Result<Reservation, ServiceError> {
+        self.budget.reserve(bytes).ok_or_else(|| Reason::MemoryFull.into())
     }
 
     /// The tokens that are good at this node.
@@ -110,10 +119,9 @@ impl Service {
         &self.tokens
     }
 
-    /// How requests are let in.
-    #[must_use]
-    pub fn admission(&self) -> &Admission {
-        &self.admission
+    /// Brings the gauges of requests, memory and listeners up to date, for a scrape.
+    pub fn publish_load(&self) {
+        self.load.publish(self.budget.used(), self.limits.listeners_max - self.listeners.available_permits());
     }
 
     /// For a stale read: the revision up to which it shows all changes, where the store can tell one.

@@ -136,8 +136,7 @@ impl Tokens {
     }
 
     /// What was found by [`Self::caller`] holds as long as this is the same.
-    #[must_use]
-    pub fn generation(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.forget_if_old();
         self.generation.load(Ordering::Acquire)
     }

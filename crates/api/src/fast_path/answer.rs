@@ -20,6 +20,8 @@ use crate::{
 
 /// A longer body is sent as it is made, which is hyper's business.
 const BODY_BYTES_MAX: u64 = 16 << 10;
+/// Capacity that each buffer keeps between answers, outside the memory budget.
+const KEPT_BYTES_MAX: usize = 8 << 10;
 
 /// Answers that are to be sent together.
 pub(super) struct Answers<'a> {
@@ -39,7 +41,6 @@ impl<'a> Answers<'a> {
     /// Adds the answer that shows an entry. `stored` names the key where it was written, and says whether it was absent before.
     pub(super) fn entry(&mut self, entry: &Entry, stored: Option<(&Key, bool)>) {
         let mut body = std::mem::take(&mut self.body);
-        body.clear();
         write_entry(&mut body, entry);
         let out = &mut self.bytes;
         out.reserve(512 + body.len());
@@ -58,7 +59,15 @@ impl<'a> Answers<'a> {
         }
         self.end(Some(body.len()));
         self.bytes.extend_from_slice(&body);
+        body.clear();
+        body.shrink_to(KEPT_BYTES_MAX);
         self.body = body;
+    }
+
+    /// Forgets the answers once they are sent.
+    pub(super) fn clear(&mut self) {
+        self.bytes.clear();
+        self.bytes.shrink_to(KEPT_BYTES_MAX);
     }
 
     /// Adds an answer of the views. Gives back one that only hyper can send: it is long, or ends the connection.
@@ -121,4 +130,23 @@ fn write_date(out: &mut Vec<u8>) {
         }
         out.extend_from_slice(text.as_bytes());
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore_types::{Header, Revision, Timestamp, Value};
+
+    use super::*;
+
+    #[test]
+    fn buffers_do_not_keep_the_size_of_their_largest_answer() {
+        let (at, closing) = (Timestamp::ZERO, Closing::default());
+        let header = Header { version: 1, revision: Revision(1), created_at: at, updated_at: at, expires_at: None, value_len: 4_096 };
+        let entry = Entry::new(Key::new("a").unwrap(), header, Value::from("\u{1}".repeat(4_096)));
+        let mut answers = Answers::new(&closing);
+        answers.entry(&entry, None);
+        assert!(answers.bytes.len() > 3 * KEPT_BYTES_MAX, "each byte is escaped");
+        answers.clear();
+        assert!(answers.bytes.capacity().max(answers.body.capacity()) <= KEPT_BYTES_MAX);
+    }
 }

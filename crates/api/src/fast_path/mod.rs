@@ -10,15 +10,14 @@ mod request;
 use std::{
     future::poll_fn,
     io,
-    pin::Pin,
-    sync::Arc,
+    pin::{Pin, pin},
     task::{Poll, ready},
     time::Duration,
 };
 
 use http::{HeaderMap, StatusCode};
-use kvstore_net::{Closing, Watch};
-use kvstore_service::{Caller, PutAnswer, PutValue, ReadAnswer};
+use kvstore_net::{Closing, GuardedIo, Watch};
+use kvstore_service::{CallerCache, Demand, PutAnswer, PutValue, ReadAnswer, Session};
 use kvstore_types::{Consistency, Projection, limits::INLINE_VALUE_BYTES_MAX};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
@@ -31,7 +30,8 @@ use self::{
     request::{Parsed, Plain, Shape},
 };
 use crate::{
-    app::{App, Exchange},
+    app::{App, Exchange, catching},
+    authentication::bearer_token,
     limits::BODY_COPIES,
     operation::Operation,
     problem::Problem,
@@ -67,10 +67,7 @@ pub(crate) struct FastPath<'a> {
     app: &'a App,
     watch: &'a Watch,
     closing: &'a Closing,
-    /// The host that was admitted last.
-    host: Vec<u8>,
-    /// The caller of the last request, by its header, as of a generation of tokens.
-    caller: Option<(u64, Option<Vec<u8>>, Arc<Caller>)>,
+    client: Client,
     answers: Answers<'a>,
 }
 
@@ -82,15 +79,21 @@ enum Done {
     Refused,
     /// Only hyper can send its answer.
     Long(Response),
+    /// Its client has gone.
+    Abandoned,
 }
 
 impl<'a> FastPath<'a> {
-    pub(crate) const fn new(app: &'a App, watch: &'a Watch, closing: &'a Closing) -> Self {
-        Self { app, watch, closing, host: Vec::new(), caller: None, answers: Answers::new(closing) }
+    pub(crate) fn new(app: &'a App, watch: &'a Watch, closing: &'a Closing) -> Self {
+        Self { app, watch, closing, client: Client::default(), answers: Answers::new(closing) }
     }
 
     /// Answers plain requests until another one comes. `idle` ends after the time for which an idle connection is kept.
-    pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(&mut self, stream: &mut S, mut idle: Idle<'_>) -> io::Result<Left> {
+    pub(crate) async fn serve<S, R>(&mut self, stream: &mut GuardedIo<S, R>, mut idle: Idle<'_>) -> io::Result<Left>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+        R: FnMut(u64) -> bool + Unpin,
+    {
         let mut input = Vec::new();
         while self.wait(stream, &mut input, &mut idle).await? {
             if let Some(left) = self.answer_all(stream, &mut input).await? {
@@ -101,13 +104,18 @@ impl<'a> FastPath<'a> {
     }
 
     /// Answers the requests that have come. How the fast path ends, where it does.
-    async fn answer_all<S: AsyncRead + AsyncWrite + Unpin>(&mut self, stream: &mut S, input: &mut Vec<u8>) -> io::Result<Option<Left>> {
+    async fn answer_all<S, R>(&mut self, stream: &mut GuardedIo<S, R>, input: &mut Vec<u8>) -> io::Result<Option<Left>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+        R: FnMut(u64) -> bool + Unpin,
+    {
         let stops = self.closing.is_draining() || self.app.is_leaving();
         while !input.is_empty() {
             let (length, done) = match request::parse(input) {
                 Parsed::Plain(plain) if !stops => {
                     self.watch.begin();
-                    (plain.bytes.len(), self.answer(&plain).await?)
+                    let done = stream.unless_abandoned(pin!(self.answer(&plain))).await;
+                    (plain.bytes.len(), done.unwrap_or(Ok(Done::Abandoned))?)
                 }
                 Parsed::Partial(has_head) => {
                     self.send(stream).await?;
@@ -123,6 +131,7 @@ impl<'a> FastPath<'a> {
             }
             match done {
                 Done::Answered if self.answers.closes => return Ok(Some(Left::Closed)),
+                Done::Abandoned => return Ok(Some(Left::Closed)),
                 Done::Answered => drop(input.drain(..length)),
                 Done::Refused => return Ok(Some(Left::Rest(std::mem::take(input), None))),
                 Done::Long(answer) => return Ok(Some(Left::Rest(std::mem::take(input), Some(answer)))),
@@ -167,7 +176,7 @@ impl<'a> FastPath<'a> {
             stream.write_all(&self.answers.bytes).await?;
             // TLS may have kept a part.
             stream.flush().await?;
-            self.answers.bytes.clear();
+            self.answers.clear();
         }
         self.watch.answered(false);
         self.watch.seat.ended();
@@ -194,37 +203,13 @@ impl<'a> FastPath<'a> {
         }
     }
 
-    /// The caller of a request, unless something speaks against it: then nothing is done, and the views' way says why. It comes last, since
-    /// the request counts for the token's rate.
-    fn caller(&mut self, api: &Shared, plain: &Plain<'_>) -> Option<Arc<Caller>> {
-        if plain.host.is_empty() || self.host != plain.host {
-            if !std::str::from_utf8(plain.host).is_ok_and(|host| api.hosts.admits(host)) {
-                return None;
-            }
-            self.host.clear();
-            self.host.extend_from_slice(plain.host);
-        }
-        let generation = api.service.known_tokens().generation();
-        match &self.caller {
-            Some((of, header, _)) if *of == generation && header.as_deref() == plain.authorization => {}
-            _ => {
-                let caller = api.caller(plain.authorization).ok()?;
-                self.caller = Some((generation, plain.authorization.map(<[u8]>::to_vec), caller));
-            }
-        }
-        let caller = self.caller.as_ref().map(|(.., caller)| Arc::clone(caller))?;
-        caller.take_turn().ok().map(|()| caller)
-    }
-
     /// Reads an entry. An error is an answer that was not written yet; none, that nothing was done.
     async fn get(&mut self, api: &Shared, plain: &Plain<'_>) -> Result<(), Option<Response>> {
         let key = key::of_path(plain.key).map_err(|_| None)?;
-        let _admitted = api.service.admission().admit().map_err(|_| None)?;
-        let caller = self.caller(api, plain).ok_or(None)?;
+        let session = self.client.enter(api, plain, 0).ok_or(None)?;
         let exchange = Exchange::plain(Operation::ReadValue);
-        let session = api.service.session(&caller);
         let read = async { Ok(session.read_value(&key, Projection::Full, Consistency::Linearizable).await) };
-        match exchange.run(api, read).await {
+        match catching(read).await {
             Ok(Ok(ReadAnswer { entry: Some(entry), .. })) if entry.header.value_len <= INLINE_VALUE_BYTES_MAX as u64 => {
                 self.answers.entry(&entry, None);
                 exchange.answered(api, StatusCode::OK);
@@ -237,14 +222,11 @@ impl<'a> FastPath<'a> {
     /// Stores a value, with the same results.
     async fn put(&mut self, api: &Shared, plain: &Plain<'_>) -> Result<(), Option<Response>> {
         let key = key::of_path(plain.key).map_err(|_| None)?;
-        let _admitted = api.service.admission().admit().map_err(|_| None)?;
-        let _held = api.service.admission().reserve(plain.body.len() as u64 * BODY_COPIES).map_err(|_| None)?;
         let PutBody { value, expiry } = parse_put(plain.body).map_err(|_| None)?;
-        let caller = self.caller(api, plain).ok_or(None)?;
+        let session = self.client.enter(api, plain, plain.body.len() as u64 * BODY_COPIES).ok_or(None)?;
         let exchange = Exchange::plain(Operation::PutValue);
         let put = PutValue { key: key.clone(), value, expiry, condition: None, idempotency_key: None };
-        let session = api.service.session(&caller);
-        match exchange.run(api, async { session.put_value(put).await.map_err(Problem::from) }).await {
+        match catching(async { session.put_value(put).await.map_err(Problem::from) }).await {
             Ok(PutAnswer::Stored { entry, created, replayed: false }) => {
                 self.answers.entry(&entry, Some((&key, created)));
                 exchange.answered(api, if created { StatusCode::CREATED } else { StatusCode::OK });
@@ -255,6 +237,25 @@ impl<'a> FastPath<'a> {
                 Err(Some(exchange.finish(api, views::named(answer, &key))))
             }
         }
+    }
+}
+
+/// What a connection's last request was checked for.
+#[derive(Default)]
+struct Client {
+    host: Vec<u8>,
+    caller: CallerCache,
+}
+
+impl Client {
+    /// Admits a request. Where it is refused nothing is taken or reported: it goes the views' way, which answers with the reason.
+    fn enter<'a>(&'a mut self, api: &'a Shared, plain: &Plain<'_>, bytes: u64) -> Option<Session<'a>> {
+        if plain.host.is_empty() || self.host != plain.host {
+            std::str::from_utf8(plain.host).ok().filter(|host| api.hosts.admits(host))?;
+            plain.host.clone_into(&mut self.host);
+        }
+        let caller = self.caller.caller(&api.service, bearer_token(plain.authorization)).ok()?;
+        api.service.enter(caller, Demand::Entries { bytes }).ok()
     }
 }
 

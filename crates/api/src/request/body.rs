@@ -81,9 +81,9 @@ pub(crate) async fn receive<'a>(api: &'a Api<'_>, headers: &HeaderMap, mut body:
     if copies(declared) > room {
         return Err(over_budget(api));
     }
-    let mut received = Received { bytes: Vec::new(), upload: api.service.admission().upload() };
+    let mut received = Received { bytes: Vec::new(), upload: api.service.upload() };
     let mut pace = Pace::new(api);
-    while let Some(data) = next_data(&mut body, &received.upload, &pace).await? {
+    while let Some(data) = next_data(api, &mut body, &received.upload, &pace).await? {
         let length = received.bytes.len() + data.len();
         if length > limit.bytes {
             return Err(too_large(limit, None));
@@ -141,17 +141,20 @@ impl Pace {
 }
 
 /// The next piece of a body. A piece that is there already costs no timer.
-async fn next_data(body: &mut Body, upload: &Upload<'_>, pace: &Pace) -> Result<Option<Bytes>, Problem> {
+async fn next_data(api: &Api<'_>, body: &mut Body, upload: &Upload<'_>, pace: &Pace) -> Result<Option<Bytes>, Problem> {
     loop {
         let mut frame = pin!(body.frame());
         let at_once = poll_fn(|cx| Poll::Ready(frame.as_mut().poll(cx))).await;
         let next = match at_once {
             Poll::Ready(next) => next,
-            Poll::Pending => tokio::select! {
-                next = frame => next,
-                () = tokio::time::sleep_until(pace.due.min(pace.deadline)) => return Err(pace.timed_out()),
-                () = upload.displaced() => return Err(no_room()),
-            },
+            Poll::Pending => {
+                let _pause = api.service.pause();
+                tokio::select! {
+                    next = frame => next,
+                    () = tokio::time::sleep_until(pace.due.min(pace.deadline)) => return Err(pace.timed_out()),
+                    () = upload.displaced() => return Err(no_room()),
+                }
+            }
         };
         match next {
             None => return Ok(None),

@@ -45,7 +45,7 @@ pub(crate) async fn read_access(api: &Api<'_>, request: Request) -> Result<Respo
     let caller = api.service.access();
     let access = Access {
         name: caller.name().to_owned(),
-        token_required: api.options.token.is_some(),
+        token_required: api.needs_token,
         grants: caller.grants().iter().map(Grant::from).collect(),
         expires_at: caller.expires_at().map(time),
         requests_per_second: caller.requests_per_second().map(NonZeroU32::get),

@@ -92,7 +92,7 @@ fn page(api: &Api<'_>, request: &Request) -> String {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let node = api.options.node_url.strip_suffix("/kv-store/v1").unwrap_or(&api.options.node_url);
     let origin = host.map_or_else(|| node.to_owned(), |host| format!("{}://{host}", api.options.scheme()));
-    let (token, note, metrics) = if api.options.token.is_some() {
+    let (token, note, metrics) = if api.needs_token {
         let note = "<p class=\"quiet\">This server asks for its token: put it into <code>KVSTORE_TOKEN</code> in your shell first. \
             In Swagger UI it goes under Authorize.</p>";
         (" -H \"Authorization: Bearer $KVSTORE_TOKEN\"", note, "; it asks for the token")

@@ -1,7 +1,5 @@
 //! `/metrics`: Prometheus text.
 
-use std::sync::atomic::Ordering;
-
 use axum::extract::Request;
 use http::StatusCode;
 use kvstore_service::Right;
@@ -28,9 +26,6 @@ use crate::{
 )]
 pub(crate) async fn metrics(api: &Api<'_>, _: Request) -> Result<Response, Problem> {
     api.service.check(Right::Metrics)?;
-    // Gauges of what is counted anyway are set when they are asked for.
-    api.metrics.in_flight.set(api.in_flight.load(Ordering::Relaxed) as f64);
-    api.metrics.in_flight_bytes.set(api.service.budget().used() as f64);
-    api.metrics.listeners.set(api.service.listeners() as f64);
+    api.service.publish_load();
     Ok(headers::plain(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", (api.options.render_metrics)()))
 }

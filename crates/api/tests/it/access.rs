@@ -1,6 +1,5 @@
 //! Access control: tokens, their rights and prefixes, and signed links.
 
-use kvstore_api::ApiOptions;
 use serde_json::{Value, json};
 
 use crate::support::{Answer, Connection, Server, Setup, within};
@@ -9,8 +8,7 @@ pub(crate) const OWN: &str = "the-server's-own";
 pub(crate) const TOKENS: &str = "/kv-store/v1/tokens/";
 
 pub(crate) async fn start() -> Server {
-    let api = ApiOptions { token: Some(OWN.into()), ..ApiOptions::default() };
-    Server::with(Setup { api, ..Setup::default() }).await
+    Server::with(Setup { token: Some(OWN), ..Setup::default() }).await
 }
 
 pub(crate) async fn call(server: &Server, token: &str, method: &str, path: &str, body: &str) -> Answer {

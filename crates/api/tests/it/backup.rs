@@ -1,6 +1,5 @@
 //! The door to backups: who may, and what a store says that can't. The archive itself is tested with the binary, which has a disk.
 
-use kvstore_api::ApiOptions;
 use kvstore_service::Limits;
 
 use crate::support::{Server, Setup};
@@ -30,9 +29,8 @@ async fn what_is_asked_must_be_understood() {
 
 #[tokio::test]
 async fn a_backup_needs_the_token_and_is_not_shed() {
-    let api = ApiOptions { token: Some("secret".into()), ..ApiOptions::default() };
     let limits = Limits { requests_max: 0, ..Limits::default() };
-    let server = Server::with(Setup { api, limits, ..Setup::default() }).await;
+    let server = Server::with(Setup { token: Some("secret"), limits, ..Setup::default() }).await;
     server.get(BACKUP).await.problem(401, "unauthorized");
     let bearer = [("Authorization", "Bearer secret")];
     server.call("GET", "/kv-store/v1/kv/", &bearer, b"").await.problem(503, "overloaded");

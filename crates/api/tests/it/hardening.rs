@@ -113,8 +113,7 @@ async fn foreign_hosts_are_refused() {
 
 #[tokio::test]
 async fn without_the_token_only_health_and_documents_answer() {
-    let api = ApiOptions { token: Some("s3cret".into()), ..ApiOptions::default() };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = Server::with(Setup { token: Some("s3cret"), ..Setup::default() }).await;
     let documents = ["/", "/kv-store/schema/", "/kv-store/docs/", "/kv-store/redoc/", "/kv-store/assets/docs.js"];
     for path in ["/livez", "/readyz", "/kv-store/v1/health/"].into_iter().chain(documents) {
         let answer = server.get(path).await;

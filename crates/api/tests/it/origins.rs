@@ -67,8 +67,7 @@ async fn own_pages_programs_and_allowed_origins_write() {
 /// No browser adds the token by itself.
 #[tokio::test]
 async fn the_token_stands_for_the_origin() {
-    let api = ApiOptions { token: Some("secret".into()), ..ApiOptions::default() };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = Server::with(Setup { token: Some("secret"), ..Setup::default() }).await;
     let page = ("Sec-Fetch-Site", "cross-site");
     server.call("POST", BATCH, &[page], ITEMS).await.problem(401, "unauthorized");
     assert_eq!(server.call("POST", BATCH, &[page, ("Authorization", "Bearer secret")], ITEMS).await.status, 200);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvstore_api::{ApiOptions, ServeOptions};
+use kvstore_api::{ApiOptions, ConnectionLimit, ServeOptions};
 use kvstore_service::Limits;
 use tokio_util::sync::CancellationToken;
 
@@ -11,7 +11,7 @@ use crate::support::{Connection, DEADLINE, Mode, Server, Setup, request, within}
 const A: &str = "/kv-store/v1/kv/a/";
 
 async fn with_connections(max_connections: usize) -> Server {
-    let serve = ServeOptions { max_connections, ..ServeOptions::default() };
+    let serve = ServeOptions { connections: ConnectionLimit::new(max_connections), ..ServeOptions::default() };
     Server::with(Setup { serve, ..Setup::default() }).await
 }
 
@@ -105,7 +105,7 @@ async fn probes_are_answered_while_requests_are_under_way_on_all_connections() {
 #[tokio::test]
 async fn bodies_that_stall_on_all_connections_give_way() {
     let api = ApiOptions { body_idle_timeout: 10 * DEADLINE, ..ApiOptions::default() };
-    let serve = ServeOptions { max_connections: 2, ..ServeOptions::default() };
+    let serve = ServeOptions { connections: ConnectionLimit::new(2), ..ServeOptions::default() };
     let limits = Limits { requests_max: 1, ..Limits::default() };
     let server = Server::with(Setup { api, serve, limits, ..Setup::default() }).await;
     let mut stalled = Vec::new();

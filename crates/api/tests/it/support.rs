@@ -29,6 +29,8 @@ pub(crate) const START: Timestamp = Timestamp::from_micros(1_795_381_200_000_000
 
 /// What a test sets.
 pub(crate) struct Setup {
+    /// The server's own token.
+    pub(crate) token: Option<&'static str>,
     pub(crate) api: ApiOptions,
     pub(crate) serve: ServeOptions,
     pub(crate) limits: Limits,
@@ -37,7 +39,7 @@ pub(crate) struct Setup {
 
 impl Default for Setup {
     fn default() -> Self {
-        Self { api: ApiOptions::default(), serve: ServeOptions::default(), limits: Limits::default(), budget: 256 << 20 }
+        Self { token: None, api: ApiOptions::default(), serve: ServeOptions::default(), limits: Limits::default(), budget: 256 << 20 }
     }
 }
 
@@ -64,6 +66,9 @@ impl Server {
         let inner = open_memory_within(budget.clone(), clock.clone()).unwrap();
         let store = Arc::new(Faulty { inner, mode: Mutex::new(Mode::Works) });
         let service = Service::new(store.clone(), budget.clone(), setup.limits).with_clock(clock.clone());
+        if let Some(token) = setup.token {
+            service.known_tokens().set_own(token);
+        }
         service.learn_tokens(Consistency::Linearizable).await;
         let keeping = tokio::spawn(service.clone().keep_tokens(CancellationToken::new()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

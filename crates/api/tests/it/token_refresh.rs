@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_embedded::open_memory_within;
-use kvstore_service::{Budget, Caller, Grant, Limits, NewToken, Reason, Right, Service, Unauthenticated};
+use kvstore_service::{Budget, Demand, Grant, Limits, NewToken, Reason, Right, Service, Unauthenticated};
 use kvstore_storage::{Clock, ManualClock};
 use kvstore_types::{Consistency, Timestamp};
 use serde_json::json;
@@ -40,7 +40,8 @@ fn nodes(budget: &Budget, clock: &Arc<SteppedClock>) -> [Service; 2] {
 async fn large_token(service: &Service) -> String {
     let grant = Grant { rights: vec![Right::Read], prefixes: (0..500).map(|number| format!("{number:0200}").into()).collect() };
     let token = NewToken { name: "a".into(), grants: vec![grant], ttl_seconds: Some(300), requests_per_second: None };
-    service.session(Caller::unrestricted()).create_token(token).await.unwrap().1
+    let own = service.known_tokens().caller(Some(b"own")).unwrap();
+    service.enter(&own, Demand::Control).unwrap().create_token(token).await.unwrap().1
 }
 
 #[tokio::test]
@@ -58,7 +59,8 @@ async fn tokens_and_links_do_not_outlive_their_end_after_the_clock_was_set() {
     let clock = Arc::new(SteppedClock(ManualClock::at(START)));
     let [service, _] = nodes(&Budget::default(), &clock);
     let secret = large_token(&service).await;
-    let signature = service.session(Caller::unrestricted()).sign("/a", 300).unwrap().unwrap();
+    let own = service.known_tokens().caller(Some(b"own")).unwrap();
+    let signature = service.enter(&own, Demand::Control).unwrap().sign("/a", 300).unwrap().unwrap();
     let refusals =
         || [service.known_tokens().caller(Some(secret.as_bytes())).err(), service.caller_of_link(&["/a".into()], &signature).err()];
     assert_eq!(refusals(), [None; 2]);

@@ -155,8 +155,7 @@ async fn the_first_command_is_for_the_host_that_was_asked() {
 
 #[tokio::test]
 async fn the_first_command_carries_the_token_where_one_is_needed() {
-    let api = ApiOptions { token: Some("s3cret".into()), ..ApiOptions::default() };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = Server::with(Setup { token: Some("s3cret"), ..Setup::default() }).await;
     let html = page(&server, "/").await.text();
     assert!(html.contains("hello/ -H &quot;Authorization: Bearer $KVSTORE_TOKEN&quot;"), "{html}");
     assert!(!html.contains("s3cret"), "the token itself is not told");

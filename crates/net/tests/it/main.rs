@@ -6,7 +6,9 @@ mod tls;
 
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
-use kvstore_net::{Closing, GuardedIo, ListenerOptions, Place, Protocol, SendTimeouts, Serves, Stream, Tls, Watch, listen};
+use kvstore_net::{
+    Closing, ConnectionLimit, GuardedIo, ListenerOptions, Place, Protocol, SendTimeouts, Serves, Stream, Tls, Watch, listen,
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
@@ -76,10 +78,14 @@ impl Server {
     }
 
     async fn start_with(max_connections: usize, drain: Duration, tls: Option<Tls>) -> Self {
+        Self::listen(ListenerOptions { connections: ConnectionLimit::new(max_connections), drain, tls }).await
+    }
+
+    async fn listen(options: ListenerOptions) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, shutdown, begun) = (listener.local_addr().unwrap(), CancellationToken::new(), Arc::new(Semaphore::new(0)));
         let lines = Lines { begun: Arc::clone(&begun), stops: CancellationToken::new() };
-        let task = tokio::spawn(listen(listener, lines, ListenerOptions { max_connections, drain, tls }, shutdown.clone()));
+        let task = tokio::spawn(listen(listener, lines, options, shutdown.clone()));
         Self { address, begun, shutdown, task }
     }
 
@@ -128,6 +134,17 @@ async fn an_idle_connection_gives_way_and_a_drain_finishes_what_is_under_way() {
     assert_eq!(server.stop().await, 0, "no connection was cut");
     assert_eq!(rest(next).await, "");
     assert_eq!(rest(waiting).await, "All wait\n");
+}
+
+#[tokio::test]
+async fn two_listeners_share_one_limit() {
+    let options = ListenerOptions { connections: ConnectionLimit::new(1), drain: HOUR, tls: None };
+    let (first, second) = (Server::listen(options.clone()).await, Server::listen(options).await);
+    let idle = first.ask("a\n", "All a\n").await;
+    let _waiting = second.send("wait\n").await;
+    assert_eq!(rest(idle).await, "", "it lost its place to a connection of the other listener");
+    first.ask("b\n", "Probes b\n").await;
+    assert_eq!((first.stop().await, second.stop().await), (0, 0));
 }
 
 #[tokio::test]

@@ -76,8 +76,10 @@ async fn a_handshake_that_does_not_end_holds_up_nobody() {
 #[tokio::test]
 async fn a_client_without_tls_is_told_so() {
     let server = Server::start_with(1, HOUR, Some(encrypted(HOUR).0)).await;
-    let mut plain = within(TcpStream::connect(server.address)).await.unwrap();
-    plain.write_all(b"a\n").await.unwrap();
-    assert_eq!(rest(plain).await, "not without TLS\n");
+    for line in ["a\n", "*1\r\n"] {
+        let mut plain = within(TcpStream::connect(server.address)).await.unwrap();
+        plain.write_all(line.as_bytes()).await.unwrap();
+        assert_eq!(rest(plain).await, "not without TLS\n", "{line:?}");
+    }
     server.stop().await;
 }

@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use kvstore_api::ApiOptions;
 use kvstore_types::Timestamp;
 use tempfile::TempDir;
 
@@ -21,8 +20,9 @@ fn tokens_and_links_of_earlier_versions_keep_their_rights() {
         archive::unpack(&folder.join("stopped.tar.zst"), dir.path());
         let time: jiff::Timestamp = fs::read_to_string(folder.join("time.txt")).expect("a file").trim().parse().expect("a time");
         let now = Timestamp::from_micros(time.as_microsecond()).plus_seconds(60);
-        let options = ApiOptions { token: Some(FIRST_TOKEN.to_owned()), ..ApiOptions::default() };
-        let server = AtThatTime::serve_with(options, now, |clock| async { embedded(&dir.path().join("stopped"), clock).expect("a store") });
+        let server = AtThatTime::serve_with(Some(FIRST_TOKEN), now, |clock| async {
+            embedded(&dir.path().join("stopped"), clock).expect("a store")
+        });
         are_answered_as(&format!("stored/{set}/requests.ndjson"), &server.url);
         server.stop();
     }

@@ -23,11 +23,11 @@ pub(super) struct AtThatTime {
 impl AtThatTime {
     /// Serves the store that `open` gives.
     pub(super) fn serve<O: Future<Output = Arc<dyn Store>>>(now: Timestamp, open: impl FnOnce(Arc<dyn Clock>) -> O) -> Self {
-        Self::serve_with(ApiOptions::default(), now, open)
+        Self::serve_with(None, now, open)
     }
 
     pub(super) fn serve_with<O: Future<Output = Arc<dyn Store>>>(
-        options: ApiOptions,
+        token: Option<&str>,
         now: Timestamp,
         open: impl FnOnce(Arc<dyn Clock>) -> O,
     ) -> Self {
@@ -40,11 +40,14 @@ impl AtThatTime {
         let shutdown = CancellationToken::new();
         let serving = runtime.spawn({
             let service = Service::new(Arc::clone(&store), Budget::new(BUDGET_BYTES), Limits::default());
+            if let Some(token) = token {
+                service.known_tokens().set_own(token);
+            }
             let (service, shutdown) = (service.with_clock(Arc::new(ManualClock::at(now))), shutdown.clone());
             async move {
                 service.learn_tokens(Consistency::Linearizable).await;
                 tokio::spawn(service.clone().keep_tokens(shutdown.clone()));
-                kvstore_api::serve(listener, App::new(service, options), ServeOptions::default(), shutdown).await
+                kvstore_api::serve(listener, App::new(service, ApiOptions::default()), ServeOptions::default(), shutdown).await
             }
         });
         Self { runtime, store, shutdown, serving, url }
