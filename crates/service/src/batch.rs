@@ -95,10 +95,7 @@ fn done(item: &Item, outcome: &ItemOutcome, patched: Option<Value>) -> BatchItem
         (Mutation::Put { value, .. } | Mutation::Update { value }, Some(header)) => {
             BatchItem::Stored(Entry::new(key, header, value.clone()))
         }
-        (Mutation::Patch(_), Some(header)) => {
-            let (value, media_type) = patched.map(|Value { bytes, media_type }| (bytes, media_type)).unzip();
-            BatchItem::Stored(Entry { key, header, media_type: media_type.flatten(), value })
-        }
+        (Mutation::Patch(_), Some(header)) => BatchItem::Stored(Entry::with_optional_value(key, header, patched)),
         (Mutation::Check, _) => BatchItem::Checked(key),
         _ => BatchItem::Deleted { key, was_there: outcome.kind == Kind::Deleted },
     }

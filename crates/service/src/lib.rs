@@ -51,7 +51,7 @@ pub use grant::Grant;
 pub use health::Health;
 pub use kvstore_storage::{
     Budget, ClusterStatus, Held, MemberRole, MemberStatus, MembershipChange, Reason, Refusal, RefusalClass, Reservation, Shortage, Status,
-    Store, StoreError, StoreState, keep_alive,
+    Store, StoreError, StoreState,
 };
 pub use nodes::{NodeState, OtherNodes};
 pub use patch_value::{PatchAnswer, PatchValue};

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use kvstore_types::{
-    Condition, Edit, Entry, Expiry, Header, IdempotencyKey, Item, Key, Kind, Mutation, Patch, RequestHash, Unfit, UnfitItem, Value,
-    WriteBatch,
+    Condition, Edit, Entry, Expiry, Header, IdempotencyKey, Item, Key, Kind, Mutation, Patch, RequestHash, Unfit, UnfitItem, WriteBatch,
 };
 
 use crate::{Right, ServiceError, Session, service::Written};
@@ -66,8 +65,7 @@ impl Session<'_> {
             Written::Applied(mut applied) => {
                 let stored = applied.items.first().and_then(|item| item.header.map(|header| (item.kind, header)));
                 let (kind, header) = stored.ok_or_else(ServiceError::broken_outcome)?;
-                let (value, media_type) = applied.values.pop().map(|(_, Value { bytes, media_type })| (bytes, media_type)).unzip();
-                let entry = self.shown(Entry { key, header, media_type: media_type.flatten(), value });
+                let entry = self.shown(Entry::with_optional_value(key, header, applied.values.pop().map(|(_, value)| value)));
                 Ok(PatchAnswer::Stored { entry, created: kind == Kind::Created, replayed: applied.replayed })
             }
             Written::ConditionFailed(failed) => Ok(PatchAnswer::ConditionFailed(failed.first().and_then(|failed| failed.current))),

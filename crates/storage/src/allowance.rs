@@ -146,5 +146,5 @@ pub fn hold_for_patch(budget: &Budget, patch: &Patch, value: Value) -> Result<Va
         return Ok(value);
     }
     let share = budget.reserve(bytes).ok_or(EngineError::NoRoom)?;
-    Ok(Value { bytes: share.hold(value.bytes), ..value })
+    Ok(value.keeping(share))
 }

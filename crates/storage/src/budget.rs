@@ -9,6 +9,7 @@ use std::sync::{
 };
 
 use bytes::Bytes;
+use kvstore_types::keep_alive;
 
 /// How the memory budget is divided, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -167,20 +168,6 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.budget.give_back(self.bytes);
     }
-}
-
-/// Bytes that keep something alive: it is dropped with the last handle to them, be it one in a socket's write queue.
-#[must_use]
-pub fn keep_alive(bytes: impl AsRef<[u8]> + Send + 'static, kept: impl Send + 'static) -> Bytes {
-    struct Kept<B, K>(B, K);
-
-    impl<B: AsRef<[u8]>, K> AsRef<[u8]> for Kept<B, K> {
-        fn as_ref(&self) -> &[u8] {
-            self.0.as_ref()
-        }
-    }
-
-    Bytes::from_owner(Kept(bytes, kept))
 }
 
 /// What was read, with its share of the budget, which must be kept until all of it is sent.

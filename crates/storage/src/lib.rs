@@ -27,7 +27,7 @@ pub use backup::{
     location::{Within, lies_within},
     writer::publish_backup,
 };
-pub use budget::{Budget, Held, MemoryPlan, Reservation, keep_alive};
+pub use budget::{Budget, Held, MemoryPlan, Reservation};
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use error::{EngineError, OpenError, Shortage, StoreError};
 pub use metrics::describe_metrics;

@@ -148,7 +148,8 @@ impl RequestHash {
             match &item.mutation {
                 Mutation::Delete => head.push(0),
                 Mutation::Check => head.push(2),
-                Mutation::Put { value: Value { bytes, media_type }, .. } | Mutation::Update { value: Value { bytes, media_type } } => {
+                Mutation::Put { value, .. } | Mutation::Update { value } => {
+                    let (bytes, media_type) = (&value.bytes, &value.media_type);
                     head.push(if media_type.is_some() { 3 } else { 1 });
                     match &item.mutation {
                         Mutation::Put { ttl, .. } => head.put_varint(ttl.map_or(0, |ttl| ttl.as_seconds())),
@@ -202,7 +203,7 @@ impl RequestHash {
         let mut items = items.to_vec();
         for item in &mut items {
             if let Mutation::Put { value, .. } | Mutation::Update { value } = &mut item.mutation {
-                value.media_type = None;
+                *value = value.bytes.clone().into();
             }
         }
         Self::of(&items)

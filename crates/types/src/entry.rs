@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    Key, MediaType, Timestamp, Value,
+    Key, MediaType, Timestamp, Value, ValueParts,
     encoding::{DecodeError, Reader, Writer},
 };
 
@@ -93,7 +93,17 @@ impl Entry {
     /// An entry with its value.
     #[must_use]
     pub fn new(key: Key, header: Header, value: Value) -> Self {
-        Self { key, header, media_type: value.media_type, value: Some(value.bytes) }
+        let ValueParts { bytes, media_type } = value.into_parts();
+        Self { key, header, media_type, value: Some(bytes) }
+    }
+
+    /// An entry with its value and type, or with neither.
+    #[must_use]
+    pub fn with_optional_value(key: Key, header: Header, value: Option<Value>) -> Self {
+        match value {
+            Some(value) => Self::new(key, header, value),
+            None => Self { key, header, media_type: None, value: None },
+        }
     }
 }
 

@@ -152,7 +152,8 @@ impl IdempotencyRecord {
 
 fn memo_of<'a>(numbers: impl Iterator<Item = &'a Value>) -> Vec<u8> {
     let (mut memo, mut types, mut has_types) = (Vec::new(), Vec::new(), false);
-    for (place, Value { bytes, media_type }) in numbers.enumerate() {
+    for (place, number) in numbers.enumerate() {
+        let (bytes, media_type) = (&number.bytes, &number.media_type);
         if place > 0 {
             memo.push(b',');
         }
@@ -182,9 +183,9 @@ fn numbers_of(memo: &Bytes, increments: usize) -> Vec<Value> {
     let value = |number: &[u8]| match number.strip_prefix(b"\"").and_then(|text| text.strip_suffix(b"\"")) {
         Some(text) => {
             let media_type = types.next().and_then(|name| MediaType::new(std::str::from_utf8(name).ok()?).ok());
-            Value { bytes: memo.slice_ref(text), media_type }
+            Value::from_stored(memo.slice_ref(text), media_type)
         }
-        None => Value { bytes: memo.slice_ref(number), media_type: Some(MediaType::json()) },
+        None => Value::from_stored(memo.slice_ref(number), Some(MediaType::json())),
     };
     numbers.into_iter().map(value).collect()
 }

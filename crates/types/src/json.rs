@@ -2,31 +2,22 @@
 
 use std::{borrow::Cow, collections::HashSet, fmt};
 
-use bytes::Bytes;
 use serde::{
     Deserialize,
     de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor},
 };
 
-use crate::{
-    MediaType, Value,
-    limits::{JSON_DEPTH_MAX, JSON_NUMBER_CHARS_MAX},
-};
+use crate::limits::{JSON_DEPTH_MAX, JSON_NUMBER_CHARS_MAX};
 
-impl Value {
-    /// A JSON document as a value.
-    ///
-    /// # Errors
-    /// Says what some client could not read.
-    pub fn json(text: &str) -> Result<Self, String> {
-        let mut deserializer = serde_json::Deserializer::from_str(text);
-        let checked = Strict { depth: 0 }.deserialize(&mut deserializer).and_then(|()| deserializer.end());
-        checked.map_err(|error| json_fault(&error))?;
-        if longest_number(text) > JSON_NUMBER_CHARS_MAX {
-            return Err(format!("a number has more than {JSON_NUMBER_CHARS_MAX} characters"));
-        }
-        Ok(Self { bytes: Bytes::copy_from_slice(text.as_bytes()), media_type: Some(MediaType::json()) })
+/// Checks a document. The error says what some client could not read.
+pub(crate) fn check_json(text: &str) -> Result<(), String> {
+    let mut deserializer = serde_json::Deserializer::from_str(text);
+    let checked = Strict { depth: 0 }.deserialize(&mut deserializer).and_then(|()| deserializer.end());
+    checked.map_err(|error| json_fault(&error))?;
+    if longest_number(text) > JSON_NUMBER_CHARS_MAX {
+        return Err(format!("a number has more than {JSON_NUMBER_CHARS_MAX} characters"));
     }
+    Ok(())
 }
 
 /// What is wrong with a JSON text, without the position, and not longer than a line: it may echo what was sent.
@@ -129,13 +120,13 @@ impl<'de> Visitor<'de> for Strict {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::Value;
 
     #[test]
     fn what_some_client_could_not_read_is_refused() {
         let deep = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
         for text in [" {\"a\": 1.10, \"b\": [null, true, \"\\u00e9\\\"9\"]} ", "-0", "\"x\"", "1e308", &deep(64), &"9".repeat(100)] {
-            assert_eq!(Value::json(text).map(|value| value.bytes), Ok(Bytes::copy_from_slice(text.as_bytes())), "digit by digit");
+            assert_eq!(Value::json(text).expect(text).bytes, text.as_bytes(), "digit by digit");
         }
         for (text, why) in [
             ("", "EOF"),

@@ -40,4 +40,4 @@ pub use range::{KeyFilter, KeyRange, Page, RangeError, RangeQuery};
 pub use restore::{MetadataError, RESTORED_NUMBER_MAX, RestoreBatch, RestoreEvaluation, RestoreItem, RestoreOutcome, evaluate_restore};
 pub use time::Timestamp;
 pub use ttl::{Ttl, TtlError};
-pub use value::{MediaType, MediaTypeError, Value};
+pub use value::{MediaType, MediaTypeError, Value, ValueParts, keep_alive};

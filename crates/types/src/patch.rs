@@ -84,14 +84,14 @@ pub enum Unfit {
 impl Patch {
     /// The new value, of the one that is there.
     pub(crate) fn apply(&self, present: Option<Value>) -> Result<Value, Unfit> {
-        let json = |text: String| Value { bytes: text.into(), media_type: Some(MediaType::json()) };
+        let json = |text: String| Value::from_stored(text.into(), Some(MediaType::json()));
         let value = match (&self.edit, present) {
             (Edit::Increment(by) | Edit::IncrementFor { by, .. }, None) => json(by.to_string()),
             (_, None) => return Err(Unfit::Absent),
             (Edit::Keep, Some(present)) => present,
             (Edit::Increment(by) | Edit::IncrementFor { by, .. }, Some(present)) => {
                 let sum = number_of(&present).ok_or(Unfit::NotInteger)?.checked_add(*by).ok_or(Unfit::SumTooLarge)?;
-                Value { bytes: sum.to_string().into(), media_type: present.media_type }
+                Value::from_stored(sum.to_string().into(), present.into_parts().media_type)
             }
             (Edit::Merge(patch), Some(present)) => json(merge(Some(text_of(&present)?), patch)),
         };

@@ -1,10 +1,10 @@
 //! `Value`: the bytes of a value, and its media type if it has one.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 
-use crate::limits::MEDIA_TYPE_BYTES_MAX;
+use crate::{json::check_json, limits::MEDIA_TYPE_BYTES_MAX};
 
 /// What a value's bytes are, as HTTP names it. Cheap to clone.
 #[derive(Clone, PartialEq, Eq)]
@@ -58,16 +58,64 @@ impl fmt::Debug for MediaType {
     }
 }
 
-/// What is stored under a key.
+/// What is stored under a key. Its parts can be read and not changed, so a value of the type JSON is a document that all clients can
+/// read: answers embed it as it is.
+///
+/// ```compile_fail,E0594
+/// let mut value = kvstore_types::Value::from("{");
+/// value.media_type = Some(kvstore_types::MediaType::json());
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Value {
+pub struct Value(ValueParts);
+
+/// The parts of a [`Value`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ValueParts {
     /// The bytes.
     pub bytes: Bytes,
-    /// What they are; `None` for text and for bytes that nobody gave a type.
+    /// What they are; `None` for text and for bytes without a type.
     pub media_type: Option<MediaType>,
 }
 
 impl Value {
+    /// Bytes of some type as a value.
+    ///
+    /// # Errors
+    /// The type is JSON, and some client could not read them.
+    pub fn new(bytes: impl Into<Bytes>, media_type: Option<MediaType>) -> Result<Self, String> {
+        let bytes = bytes.into();
+        if media_type.as_ref().is_some_and(MediaType::is_json) {
+            check_json(std::str::from_utf8(&bytes).map_err(|_| "it is not UTF-8")?)?;
+        }
+        Ok(Self::from_stored(bytes, media_type))
+    }
+
+    /// A JSON document as a value.
+    ///
+    /// # Errors
+    /// Says what some client could not read.
+    pub fn json(text: &str) -> Result<Self, String> {
+        check_json(text).map(|()| Self::from_stored(Bytes::copy_from_slice(text.as_bytes()), Some(MediaType::json())))
+    }
+
+    /// A value that was checked before it was stored. For backends alone, as the test `tidy` checks.
+    #[must_use]
+    pub const fn from_stored(bytes: Bytes, media_type: Option<MediaType>) -> Self {
+        Self(ValueParts { bytes, media_type })
+    }
+
+    /// Takes it apart.
+    #[must_use]
+    pub fn into_parts(self) -> ValueParts {
+        self.0
+    }
+
+    /// The same value, whose bytes keep something alive, such as their share of a memory budget.
+    #[must_use]
+    pub fn keeping(self, kept: impl Send + 'static) -> Self {
+        Self::from_stored(keep_alive(self.0.bytes, kept), self.0.media_type)
+    }
+
     /// Bytes of the value alone.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -83,13 +131,44 @@ impl Value {
 
 impl<T: Into<Bytes>> From<T> for Value {
     fn from(bytes: T) -> Self {
-        Self { bytes: bytes.into(), media_type: None }
+        Self::from_stored(bytes.into(), None)
     }
+}
+
+impl Deref for Value {
+    type Target = ValueParts;
+
+    fn deref(&self) -> &ValueParts {
+        &self.0
+    }
+}
+
+/// Bytes that keep something alive: it is dropped with the last handle to them, be it one in a socket's write queue.
+#[must_use]
+pub fn keep_alive(bytes: impl AsRef<[u8]> + Send + 'static, kept: impl Send + 'static) -> Bytes {
+    struct Kept<B, K>(B, K);
+
+    impl<B: AsRef<[u8]>, K> AsRef<[u8]> for Kept<B, K> {
+        fn as_ref(&self) -> &[u8] {
+            self.0.as_ref()
+        }
+    }
+
+    Bytes::from_owner(Kept(bytes, kept))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bytes_that_are_no_json_can_not_get_its_type() {
+        for bytes in [&b"{"[..], b"\"\xff\"", br#"{"a":1,"a":2}"#] {
+            assert!(Value::new(bytes, Some(MediaType::json())).is_err(), "{bytes:?}");
+            assert!(Value::new(bytes, MediaType::new("text/plain").ok()).is_ok(), "{bytes:?}");
+        }
+        assert_eq!(Value::new("[1]", Some(MediaType::json())), Value::json("[1]"));
+    }
 
     #[test]
     fn what_no_header_could_carry_is_no_media_type() {

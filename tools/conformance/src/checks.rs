@@ -22,7 +22,7 @@ fn check(key: &str) -> Item {
 }
 
 fn typed(value: Vec<u8>, media_type: Option<&str>) -> Result<Value, Stop> {
-    Ok(Value { media_type: media_type.map(MediaType::new).transpose()?, ..Value::from(value) })
+    Ok(Value::from_stored(value.into(), media_type.map(MediaType::new).transpose()?))
 }
 
 async fn a_media_type_comes_back_with_its_value(bed: TestStore) -> Result<(), Stop> {
@@ -39,10 +39,14 @@ async fn a_media_type_comes_back_with_its_value(bed: TestStore) -> Result<(), St
                 ensure_eq!((entry.value, &entry.media_type), (Some(value.bytes.clone()), &value.media_type), "look {look} at {what}");
             }
             let many = bed.get_many(&["key"]).await?.into_iter().flatten().next();
-            ensure_eq!(many.and_then(|entry| entry.media_type), value.media_type, "a read of many, {what}");
-            ensure_eq!(bed.contents().await?.first().and_then(|entry| entry.media_type.clone()), value.media_type, "a page, {what}");
+            ensure_eq!(many.and_then(|entry| entry.media_type), value.media_type.clone(), "a read of many, {what}");
+            ensure_eq!(
+                bed.contents().await?.first().and_then(|entry| entry.media_type.clone()),
+                value.media_type.clone(),
+                "a page, {what}"
+            );
             let header = bed.store.read(&key_of("key")?, Projection::Header, Consistency::Linearizable).await?;
-            ensure_eq!(header.and_then(|entry| entry.media_type), value.media_type, "a read of the header, {what}");
+            ensure_eq!(header.and_then(|entry| entry.media_type), value.media_type.clone(), "a read of the header, {what}");
         }
     }
     let value = typed(b"1".to_vec(), Some("a/b"))?;

@@ -41,7 +41,7 @@ fn merge(key: &str, text: &str) -> Item {
 }
 
 fn put_json(key: &str, text: &str) -> Item {
-    let value = Value { media_type: Some(MediaType::json()), ..Value::from(text.to_owned()) };
+    let value = Value::from_stored(text.to_owned().into(), Some(MediaType::json()));
     Item { mutation: Mutation::Put { value, ttl: None }, ..delete(key) }
 }
 
@@ -105,14 +105,14 @@ async fn merges_of_a_key_lose_no_member(bed: TestStore) -> Result<(), Stop> {
 
 async fn a_patch_changes_one_part_and_leaves_the_others(bed: TestStore) -> Result<(), Stop> {
     bed.apply(vec![put_ttl("png", pattern(5_000), 60)]).await?;
-    let png = Value { media_type: Some(MediaType::new("image/png")?), ..Value::from(pattern(5_000)) };
+    let png = Value::from_stored(pattern(5_000).into(), Some(MediaType::new("image/png")?));
     bed.apply(vec![Item { mutation: Mutation::Update { value: png.clone() }, ..delete("png") }]).await?;
     let ends = bed.header("png").await?.and_then(|header| header.expires_at);
     let later = Ttl::from_seconds(600)?;
     let done = bed.apply(vec![patch_expiry("png", Edit::Keep, Expiry::Set(Some(later))), increment("new", 5)]).await?;
     ensure_eq!(done.values.first(), Some(&(0, png.clone())), "the value that stays is told");
     let entry = bed.get("png").await?.ok_or_else(|| Stop::Failed("the key is gone".into()))?;
-    ensure_eq!((entry.value, entry.media_type), (Some(png.bytes), png.media_type), "the value");
+    ensure_eq!((entry.value, entry.media_type), (Some(png.bytes.clone()), png.media_type.clone()), "the value");
     ensure!(entry.header.expires_at > ends, "it expires later: {:?}, not {ends:?}", entry.header.expires_at);
     ensure_eq!(done.items[1].kind, Kind::Created, "an increment of an absent key");
     bed.apply(vec![patch_expiry("new", Edit::Increment(1), Expiry::Set(Some(later)))]).await?;
@@ -182,7 +182,7 @@ async fn a_large_document_is_merged(bed: TestStore) -> Result<(), Stop> {
 }
 
 async fn a_text_is_counted_and_stays_a_text(bed: TestStore) -> Result<(), Stop> {
-    let plain = Value { media_type: Some(MediaType::new("text/plain")?), ..Value::from("7") };
+    let plain = Value::from_stored("7".into(), Some(MediaType::new("text/plain")?));
     bed.apply(vec![put("text", "41"), Item { mutation: Mutation::Put { value: plain, ttl: None }, ..delete("plain") }]).await?;
     let items = || vec![increment("text", 1), increment("new", 1), increment("plain", -8)];
     let first = applied(bed.write_once(items(), "once").await?)?;

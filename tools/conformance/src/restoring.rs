@@ -50,7 +50,7 @@ async fn restored(bed: &TestStore, expected: Revision, items: Vec<RestoreItem>) 
 async fn contents(bed: &TestStore) -> Result<Vec<RestoreItem>, Stop> {
     let entries = bed.contents().await?.into_iter();
     let item = |entry: Entry| {
-        let value = Value { bytes: entry.value.unwrap_or_default(), media_type: entry.media_type };
+        let value = Value::from_stored(entry.value.unwrap_or_default(), entry.media_type);
         RestoreItem { key: entry.key, header: entry.header, value }
     };
     Ok(entries.map(item).collect())
@@ -61,7 +61,7 @@ async fn restored_entries_are_as_they_were(bed: TestStore) -> Result<(), Stop> {
     expiring.header.expires_at = Some(bed.now().plus_seconds(1_000));
     let first = vec![item(&bed, "a", 500, b"1".to_vec())?, item(&bed, "b", 2, pattern(50_000))?];
     let mut typed = item(&bed, "t", 5, b"{}".to_vec())?;
-    typed.value.media_type = Some(kvstore_types::MediaType::json());
+    typed.value = Value::from_stored(typed.value.bytes.clone(), Some(kvstore_types::MediaType::json()));
     let second = vec![expiring, item(&bed, "d", 4, Vec::new())?, typed];
     let applied = restored(&bed, Revision(0), first.clone()).await?;
     ensure_eq!(applied, Revision(500), "the revision after the first batch");

@@ -12,8 +12,7 @@ use axum::body::Body;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
-use kvstore_service::keep_alive;
-use kvstore_types::{Entry, MediaType, limits::INLINE_VALUE_BYTES_MAX};
+use kvstore_types::{Entry, MediaType, keep_alive, limits::INLINE_VALUE_BYTES_MAX};
 use serde::Serialize;
 use serde_json::ser::Formatter;
 

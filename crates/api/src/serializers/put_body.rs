@@ -119,21 +119,21 @@ pub(crate) fn value_of(
     let media_type = media_type.map_err(|error| faults.push(json::pointer(&at(), "content_type"), error.to_string())).ok()?;
     let is_json = media_type.as_ref().is_some_and(MediaType::is_json);
     let fault = |faults: &mut Faults, member: &str, detail: String| faults.push(json::pointer(&at(), member), detail);
-    let document = |faults: &mut Faults, text: &str| {
-        Value::json(text).map_err(|why| fault(faults, "value", format!("it is JSON that can't be kept: {why}"))).ok()
+    let checked = |faults: &mut Faults, value: Result<Value, String>| {
+        value.map_err(|why| fault(faults, "value", format!("it is JSON that can't be kept: {why}"))).ok()
     };
     let bytes = match (value, encoding) {
         (Given::Json(_), Some(_)) => {
             fault(faults, "encoding", "only a string has an encoding".to_owned());
             return None;
         }
-        (Given::Json(text), None) if is_json || media_type.is_none() => return document(faults, text),
+        (Given::Json(text), None) if is_json || media_type.is_none() => return checked(faults, Value::json(text)),
         (Given::Json(_), None) => {
             fault(faults, "value", "it must be a string, or the content_type application/json".to_owned());
             return None;
         }
         // A string among JSON values.
-        (Given::Text(text), None) if is_json => return document(faults, &serde_json::to_string(&text).unwrap_or_default()),
+        (Given::Text(text), None) if is_json => return checked(faults, Value::json(&serde_json::to_string(&text).unwrap_or_default())),
         // Copied, since a slice of the body would keep all of it in memory as long as the value is kept.
         (Given::Text(Cow::Borrowed(text)), None) => Bytes::copy_from_slice(text.as_bytes()),
         (Given::Text(Cow::Owned(text)), None) => Bytes::from(text.into_bytes()),
@@ -150,8 +150,5 @@ pub(crate) fn value_of(
             return None;
         }
     };
-    if is_json {
-        return document(faults, std::str::from_utf8(&bytes).unwrap_or("\u{fffd}"));
-    }
-    Some(Value { bytes, media_type })
+    checked(faults, Value::new(bytes, media_type))
 }

@@ -99,7 +99,7 @@ async fn put(api: &Api<'_>, key: &Key, query: &Query<'_>, headers: &HeaderMap, b
     };
     // A large value holds its share wherever it goes: in the queue of writes and in the answer.
     let (value, _held) = match reservation {
-        share if value.len() > INLINE_VALUE_BYTES_MAX => (Value { bytes: share.hold(value.bytes), ..value }, None),
+        share if value.len() > INLINE_VALUE_BYTES_MAX => (value.keeping(share), None),
         share => (value, Some(share)),
     };
     let put = PutValue { key: key.clone(), value, expiry, condition, idempotency_key };
@@ -134,11 +134,9 @@ pub(super) fn stored(mut entry: Entry, created: bool, replayed: bool, asked: &He
 
 /// The body as a value.
 fn value_of(media: Media, body: Vec<u8>) -> Result<Value, Problem> {
+    let no_document = |why| Problem::new(Kind::BadJson, format!("The body is no JSON document that can be kept: {why}."));
     let media_type = match media {
-        Media::Json => {
-            let checked = Value::json(json::text(&body)?);
-            return checked.map_err(|why| Problem::new(Kind::BadJson, format!("The body is no JSON document that can be kept: {why}.")));
-        }
+        Media::Json => return Value::json(json::text(&body)?).map_err(no_document),
         Media::Form if parse_put(&body).is_ok() => {
             return Err(Problem::new(
                 Kind::BadRequest,
@@ -148,7 +146,7 @@ fn value_of(media: Media, body: Vec<u8>) -> Result<Value, Problem> {
         Media::Form | Media::Bytes => None,
         Media::Other(media_type) => Some(media_type),
     };
-    Ok(Value { bytes: body.into(), media_type })
+    Value::new(body, media_type).map_err(no_document)
 }
 
 fn expiry(query: &Query<'_>) -> Result<Option<Expiry>, Problem> {

@@ -63,7 +63,7 @@ impl Body {
             "" => None,
             named => Some(MediaType::new(named).map_err(|_| DecodeError::OutOfRange)?),
         };
-        Ok(Value { bytes: self.bytes()?, media_type })
+        Ok(Value::from_stored(self.bytes()?, media_type))
     }
 
     pub(super) fn list<T>(&mut self, mut take: impl FnMut(&mut Self) -> Decoded<T>) -> Decoded<Vec<T>> {
@@ -72,7 +72,8 @@ impl Body {
     }
 }
 
-pub(super) fn put_value(out: &mut Vec<u8>, Value { bytes, media_type }: &Value) {
+pub(super) fn put_value(out: &mut Vec<u8>, value: &Value) {
+    let (bytes, media_type) = (&value.bytes, &value.media_type);
     out.put_bytes(media_type.as_ref().map_or("", MediaType::as_str).as_bytes());
     out.put_bytes(bytes);
 }

@@ -99,7 +99,7 @@ impl CommitLog for QuorumLog {
         // The log keeps entries for nodes that are behind. They must not keep request bodies alive, and the memory that these have reserved.
         for change in &mut record.keys {
             if let After::Put(_, value) = &mut change.after {
-                value.bytes = Bytes::copy_from_slice(&value.bytes);
+                *value = kvstore_types::Value::from_stored(Bytes::copy_from_slice(&value.bytes), value.media_type.clone());
             }
         }
         let proposal = Proposal::new(evaluated_on, record);

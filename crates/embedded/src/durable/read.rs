@@ -73,7 +73,7 @@ impl Database {
         match (projection, record.inline) {
             (Projection::Header, _) => Ok(Some(entry(key, &record, None))),
             (Projection::Full, Some(value)) => {
-                let value = Value { bytes: Bytes::copy_from_slice(value), media_type: record.media_type() };
+                let value = Value::from_stored(Bytes::copy_from_slice(value), record.media_type());
                 self.cache.fill(&ticket, key, record.header, &value);
                 Ok(Some(Entry::new(key.clone(), record.header, value)))
             }
@@ -97,9 +97,9 @@ impl Database {
         let stored = view.stored(key)?;
         let Some(record) = live(key, stored.as_deref(), now)? else { return Ok(None) };
         let share = ValueShare::take(budget, key, record.header.value_len)?;
-        let value = Value { bytes: view.value(key, &record)?, media_type: record.media_type() };
+        let value = Value::from_stored(view.value(key, &record)?, record.media_type());
         self.cache.fill(&ticket, key, record.header, &value);
-        Ok(Some(entry(key, &record, Some(share.hold(value.bytes)))))
+        Ok(Some(entry(key, &record, Some(share.hold(value.into_parts().bytes)))))
     }
 
     /// What is stored under a key, expired or not, without its value.
@@ -123,7 +123,7 @@ impl Database {
     fn stored_entry(&self, key: &Key, tier: ReadTier, budget: &Budget) -> Result<Option<Value>, EngineError> {
         // Nothing had expired then.
         let entry = self.get(key, Projection::Full, Timestamp::ZERO, tier, budget)?;
-        Ok(entry.and_then(|Entry { value, media_type, .. }| Some(Value { bytes: value?, media_type })))
+        Ok(entry.and_then(|Entry { value, media_type, .. }| Some(Value::from_stored(value?, media_type))))
     }
 
     pub(super) fn prefetch(&self, batch: &WriteBatch, tier: ReadTier, budget: &Budget) -> Result<PrefetchedHeaders, EngineError> {

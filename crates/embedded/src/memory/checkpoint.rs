@@ -81,7 +81,7 @@ fn decode(file: &[u8]) -> Result<Contents, DecodeError> {
             named => Some(MediaType::new(named).map_err(|_| DecodeError::OutOfRange)?),
         };
         if state.len() as u64 == header.value_len {
-            Ok((key, (header, Value { bytes: Bytes::copy_from_slice(state), media_type })))
+            Ok((key, (header, Value::from_stored(Bytes::copy_from_slice(state), media_type))))
         } else {
             Err(DecodeError::Truncated)
         }

@@ -38,8 +38,8 @@ impl Contents {
         for change in changes {
             match change.after {
                 // Copied: what was sent holds its share of the budget.
-                Some((header, Value { bytes, media_type })) => {
-                    let value = Value { bytes: Bytes::copy_from_slice(&bytes), media_type };
+                Some((header, value)) => {
+                    let value = Value::from_stored(Bytes::copy_from_slice(&value.bytes), value.media_type.clone());
                     self.entries.insert(change.item.key.clone(), (header, value))
                 }
                 None => self.entries.remove(&change.item.key),
@@ -99,7 +99,8 @@ impl Contents {
 }
 
 /// An entry as a reader sees it.
-fn shown(key: &Key, header: &Header, Value { bytes, media_type }: &Value, projection: Projection) -> Entry {
+fn shown(key: &Key, header: &Header, value: &Value, projection: Projection) -> Entry {
+    let (bytes, media_type) = (&value.bytes, &value.media_type);
     let value = (projection == Projection::Full).then(|| bytes.clone());
     Entry { key: key.clone(), header: *header, media_type: media_type.clone(), value }
 }

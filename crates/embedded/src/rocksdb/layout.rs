@@ -63,7 +63,8 @@ pub(crate) struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    pub(crate) fn encode(header: &Header, Value { bytes, media_type }: &Value, out: &mut Vec<u8>) {
+    pub(crate) fn encode(header: &Header, value: &Value, out: &mut Vec<u8>) {
+        let (bytes, media_type) = (&value.bytes, &value.media_type);
         let placement = Placement::of(header.value_len);
         out.clear();
         out.extend_from_slice(&[if media_type.is_some() { TYPED_RECORD_FORMAT } else { RECORD_FORMAT }, placement as u8]);
@@ -243,11 +244,11 @@ mod tests {
 
     #[test]
     fn a_media_type_lies_behind_the_header() {
-        let value = Value { media_type: MediaType::new("a/b").ok(), ..Value::from("hi") };
+        let value = Value::from_stored("hi".into(), MediaType::new("a/b").ok());
         let mut written = Vec::new();
         Record::encode(&header(2), &value, &mut written);
         assert!(written.starts_with(&[2, 0]) && written.ends_with(b"\x03a/bhi"), "{written:?}");
-        assert_eq!(Record::decode(&written).map(|record| record.media_type()), Ok(value.media_type));
+        assert_eq!(Record::decode(&written).map(|record| record.media_type()), Ok(value.media_type.clone()));
         for end in 0..written.len() {
             assert!(Record::decode(&written[..end]).is_err(), "a record cut to {end} bytes was read");
         }

@@ -191,7 +191,7 @@ impl Write<'_> {
         let entry = entry.map(|(header, value)| {
             // Copied: a short value may be a slice of a large request body, which it would keep alive.
             let bytes = if value.len() <= VALUE_BYTES_MAX { Bytes::copy_from_slice(&value.bytes) } else { value.bytes.clone() };
-            Cached { header, value: Value { bytes, media_type: value.media_type.clone() } }
+            Cached { header, value: Value::from_stored(bytes, value.media_type.clone()) }
         });
         let known = Arc::new(Known { record: self.record, entry });
         self.cache.gate.write(self.cache.stripe(key), || self.cache.entries.insert(key.clone(), Arc::clone(&known)));

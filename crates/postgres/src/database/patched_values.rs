@@ -47,7 +47,7 @@ impl Shared {
             let Some((mut entry, share)) = entries.remove(&rows::key(row).map_err(Failure::Final)?) else { continue };
             rows::add_value(&mut entry, row).map_err(Failure::Final)?;
             let bytes = share.hold(entry.value.unwrap_or_default());
-            values.insert(entry.key, Value { bytes, media_type: entry.media_type });
+            values.insert(entry.key, Value::from_stored(bytes, entry.media_type));
         }
         if !entries.is_empty() {
             // One was written since its header was read.

@@ -18,7 +18,7 @@ fn write_as_before(postgres: &Postgres, database: &str, letters: usize) {
 }
 
 async fn put_json(store: &dyn Store, name: &str, text: &str) {
-    let value = Value { bytes: text.to_owned().into(), media_type: Some(MediaType::json()) };
+    let value = Value::from_stored(text.to_owned().into(), Some(MediaType::json()));
     let item = Item { key: key(name), mutation: Mutation::Put { value, ttl: None }, condition: None };
     store.write(Arc::new(WriteBatch::one(item, None))).await.expect("an answer");
 }

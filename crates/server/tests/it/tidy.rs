@@ -193,6 +193,16 @@ fn within_the_binary_only_the_settings_read_the_environment() {
 }
 
 #[test]
+fn only_backends_make_values_without_a_check() {
+    let backends = ["crates/types/", "crates/storage/", "crates/embedded/", "crates/postgres/", "tools/conformance/"];
+    let mut faults = Vec::new();
+    for (path, source) in sources("src").into_iter().filter(|(path, _)| !backends.iter().any(|folder| path.starts_with(folder))) {
+        faults.extend(code_lines(&source, "Value::from_stored").map(|(at, line)| format!("{path}:{at}: {line}")));
+    }
+    none(faults, "what a client sends becomes a value by Value::new or Value::json");
+}
+
+#[test]
 fn only_open_names_a_backend() {
     let mut faults = Vec::new();
     let mut opened = 0;

@@ -16,7 +16,7 @@ fn merge(name: &str, text: &str) -> Item {
 }
 
 fn json(text: &str) -> Value {
-    Value { bytes: text.to_owned().into(), media_type: Some(MediaType::json()) }
+    Value::from_stored(text.to_owned().into(), Some(MediaType::json()))
 }
 
 fn stored(expires_at: Option<Timestamp>) -> Option<Header> {
@@ -137,7 +137,7 @@ fn an_initial_time_to_live_counts_where_the_entry_is_made() {
 
 #[test]
 fn a_text_stays_a_text_when_it_is_counted_also_at_a_repeat() {
-    let plain = Value { media_type: MediaType::new("text/plain;a=\",\"").ok(), ..Value::from("7") };
+    let plain = Value::from_stored("7".into(), MediaType::new("text/plain;a=\",\"").ok());
     for texts in [[Value::from("1"), json("2"), Value::from("3")], [Value::from("1"), plain, json("3")]] {
         let items = ["a", "b", "c"].map(|name| patch(name, Edit::Increment(1))).to_vec();
         let batch = WriteBatch::new(items, IdempotencyKey::new("once").ok()).unwrap();

@@ -173,7 +173,7 @@ fn idempotency_comes_before_conditions_and_ends_with_its_record() {
 #[test]
 fn a_repeat_of_a_write_whose_record_knows_no_media_type_gets_its_first_answer() {
     let batch = |text: &'static str, media_type: Option<&str>| {
-        let value = Value { media_type: media_type.map(|text| crate::MediaType::new(text).unwrap()), ..Value::from(text) };
+        let value = Value::from_stored(text.into(), media_type.map(|text| crate::MediaType::new(text).unwrap()));
         WriteBatch::one(Item { mutation: Mutation::Put { value, ttl: None }, ..put("a", None, None) }, IdempotencyKey::new("once").ok())
     };
     let record = |batch: &WriteBatch| evaluate(batch, &[None], None, REVISION, STAMP).record.unwrap();
@@ -257,7 +257,7 @@ fn stamps_follow_the_proposal_but_never_the_clock_back() {
 #[test]
 fn the_hash_tells_requests_apart_that_differ_in_anything() {
     use crate::RequestHash;
-    let typed = |media_type| Value { media_type: crate::MediaType::new(media_type).ok(), ..Value::from("value") };
+    let typed = |media_type| Value::from_stored("value".into(), crate::MediaType::new(media_type).ok());
     let requests = [
         vec![put("a", None, None)],
         vec![put("b", None, None)],

@@ -67,7 +67,7 @@ fn a_patch_is_made_of_what_its_group_left(bed: EngineBed) -> Result<(), Stop> {
         (vec![Item { mutation, ..delete(key) }], None)
     };
     let merge = |text: &str| patch("doc", Edit::Merge(text.into()));
-    let value = Value { media_type: Some(MediaType::json()), ..Value::from(r#"{"a":1}"#) };
+    let value = Value::from_stored(r#"{"a":1}"#.into(), Some(MediaType::json()));
     let document = || (vec![Item { mutation: Mutation::Put { value: value.clone(), ttl: None }, ..delete("doc") }], None);
     let absent = Outcome::Unfit(vec![UnfitItem { index: 0, reason: Unfit::Absent }]);
     for round in 1..=3 {

@@ -48,9 +48,8 @@ impl Applied {
             return None;
         }
         // A value may be a slice of a large request body, which it would keep alive.
-        let copy = |value: &Value| Value {
-            bytes: if has_values { Bytes::copy_from_slice(&value.bytes) } else { Bytes::new() },
-            media_type: value.media_type.clone(),
+        let copy = |value: &Value| {
+            Value::from_stored(if has_values { Bytes::copy_from_slice(&value.bytes) } else { Bytes::new() }, value.media_type.clone())
         };
         let keys = changes.keys.iter().map(|KeyChange { key, before, after }| KeyChange {
             key: key.clone(),

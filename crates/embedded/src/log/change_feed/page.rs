@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kvstore_storage::{Budget, EngineError, Reservation};
 use kvstore_types::{
-    ChangeEvent, Entry, FeedCursor, FeedQuery, Header, Projection, Revision, Value,
+    ChangeEvent, Entry, FeedCursor, FeedQuery, Header, Projection, Revision,
     limits::{ITEM_OVERHEAD_BYTES, PAGE_BYTES_MAX},
 };
 
@@ -127,11 +127,11 @@ impl<'a> Page<'a> {
             self.events.push(ChangeEvent::Expired { key: key.clone(), revision: before.revision });
         }
         self.events.push(match after {
-            After::Put(header, Value { bytes, media_type }) => ChangeEvent::Put(Entry {
+            After::Put(header, value) => ChangeEvent::Put(Entry {
                 key: key.clone(),
                 header: *header,
-                media_type: media_type.clone(),
-                value: (self.query.projection == Projection::Full).then(|| bytes.clone()),
+                media_type: value.media_type.clone(),
+                value: (self.query.projection == Projection::Full).then(|| value.bytes.clone()),
             }),
             After::Deleted(revision) => ChangeEvent::Deleted { key: key.clone(), revision: *revision },
             After::Expired => ChangeEvent::Expired { key: key.clone(), revision: before.map(|before| before.revision).unwrap_or_default() },

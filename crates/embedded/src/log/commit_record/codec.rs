@@ -96,7 +96,7 @@ pub(crate) fn add_values(changes: &mut [KeyChange], mut values: Bytes) -> Result
             if length > values.len() {
                 return Err(DecodeError::Truncated);
             }
-            value.bytes = values.split_to(length);
+            *value = Value::from_stored(values.split_to(length), value.media_type.clone());
         }
     }
     if values.is_empty() { Ok(()) } else { Err(DecodeError::TrailingBytes) }
@@ -154,7 +154,7 @@ impl KeyChange {
                     "" => None,
                     named => Some(MediaType::new(named).map_err(|_| DecodeError::OutOfRange)?),
                 };
-                After::Put(header, Value { bytes: Bytes::new(), media_type })
+                After::Put(header, Value::from_stored(Bytes::new(), media_type))
             }
             DELETED => After::Deleted(Revision(heads.take_varint()?)),
             EXPIRED => After::Expired,

@@ -21,7 +21,7 @@ pub(crate) fn sample() -> CommitRecord {
         value_len,
     };
     let stored = |is_out_of_line: bool| Some(Stored { revision: Revision(7), expires_at: is_out_of_line.then_some(LATER), is_out_of_line });
-    let typed = Value { bytes: vec![7; 5_000].into(), media_type: kvstore_types::MediaType::new("image/png").ok() };
+    let typed = Value::from_stored(vec![7; 5_000].into(), kvstore_types::MediaType::new("image/png").ok());
     let put = Item { key: key("a"), mutation: Mutation::Put { value: "1".into(), ttl: None }, condition: None };
     let batch = WriteBatch::one(put, None);
     let applied = Applied { revision: Revision(300), stamp: LATER, items: Vec::new(), values: Vec::new(), replayed: false };

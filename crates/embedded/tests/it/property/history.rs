@@ -80,7 +80,7 @@ pub(super) fn key(index: usize) -> Key {
 /// A value of one byte again and again; every fourth has a media type.
 fn value(size: usize, fill: u8) -> Value {
     let media_type = fill.is_multiple_of(4).then(|| MediaType::new(&format!("a/{fill}")).expect("a media type"));
-    Value { media_type, ..Value::from(vec![fill; size]) }
+    Value::from_stored(vec![fill; size].into(), media_type)
 }
 
 fn time_to_live(seconds: Option<u64>) -> Option<Ttl> {
