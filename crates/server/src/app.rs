@@ -11,12 +11,8 @@ use std::{
 use anyhow::Context;
 use kvstore_api::{ApiOptions, App, ConnectionLimit, ServeOptions, TakeLink};
 use kvstore_embedded::{ChangesKept, EmbeddedConfig, open_cluster, open_embedded};
-use kvstore_postgres::{
-    CacheConfig, DatabaseFacts, DatabaseParts, Distributed, Migrate, PostgresConfig, RedisFacts, distribute_postgres, examine_postgres,
-    migrate_postgres, open_cached, open_postgres,
-};
 use kvstore_service::{Limits, Service};
-use kvstore_storage::{Budget, MemoryPlan, OpenError, Store, StoreError, SystemClock};
+use kvstore_storage::{Budget, MemoryPlan, Store, StoreError, SystemClock};
 use kvstore_types::Consistency;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::{
@@ -27,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     banner::{self, Banner},
-    cluster,
+    cluster, database,
     error::Fatal,
     exit::Exit,
     hangup::Hangup,
@@ -253,15 +249,14 @@ fn cant_listen(address: SocketAddr, error: &io::Error) -> Fatal {
 
 /// Opens the store of the settings; one of a cluster with what takes connections of the other nodes.
 async fn open_store(settings: &Settings, memory: MemoryPlan, budget: &Budget) -> anyhow::Result<(Arc<dyn Store>, Option<TakeLink>)> {
-    let cache = settings.cache();
-    if settings.storage == Storage::Postgres {
-        let mut config = database(settings)?;
-        config.budget = budget.clone();
-        let store = open_postgres(config).await.map_err(|error| refused_database(settings, &error))?;
-        let cache = CacheConfig { budget: budget.clone(), ..cache.unwrap_or_else(CacheConfig::none) };
-        return Ok((open_cached(store, &cache).map_err(Fatal::from)?, None));
+    match settings.storage {
+        Storage::Embedded => open_data_dir(settings, memory, budget).await,
+        Storage::Postgres => Ok((database::open(settings, budget).await?, None)),
     }
-    if cache.is_some() {
+}
+
+async fn open_data_dir(settings: &Settings, memory: MemoryPlan, budget: &Budget) -> anyhow::Result<(Arc<dyn Store>, Option<TakeLink>)> {
+    if settings.cache().is_some() {
         tracing::warn!("REDIS_URL is set and not used: the embedded store has a cache of its own; Redis goes before PostgreSQL");
     }
     let config = EmbeddedConfig {
@@ -278,67 +273,6 @@ async fn open_store(settings: &Settings, memory: MemoryPlan, budget: &Budget) ->
         None => open_embedded(&config, clock).map(|store| (store, None)),
     });
     Ok(opened.await.context("opening the store broke off")?.map_err(Fatal::from)?)
-}
-
-/// Makes or changes the tables of the database that the settings name. Says how many migrations ran.
-pub(crate) fn migrate(settings: &Settings) -> anyhow::Result<usize> {
-    let config = database(settings)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("the runtime can't be started")?;
-    Ok(runtime.block_on(migrate_postgres(config)).map_err(|error| refused_database(settings, &error))?)
-}
-
-/// The same, and shards the table of entries.
-pub(crate) fn distribute(settings: &Settings) -> anyhow::Result<(usize, Distributed)> {
-    let config = database(settings)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("the runtime can't be started")?;
-    Ok(runtime.block_on(distribute_postgres(config)).map_err(|error| refused_database(settings, &error))?)
-}
-
-/// Where the database of the settings is, and how.
-pub(crate) async fn examine_database(settings: &Settings) -> anyhow::Result<(String, DatabaseFacts)> {
-    let config = database(settings)?;
-    let facts = examine_postgres(&config).await.map_err(|error| refused_database(settings, &error))?;
-    Ok((config.place(), facts))
-}
-
-/// How the Redis of a cache is.
-pub(crate) async fn examine_redis(cache: &CacheConfig) -> Result<RedisFacts, OpenError> {
-    kvstore_postgres::examine_redis(cache).await
-}
-
-fn database(settings: &Settings) -> anyhow::Result<PostgresConfig> {
-    let mut config = match &settings.database_url {
-        Some(url) => PostgresConfig::from_url(url).map_err(|error| refused_database(settings, &error))?,
-        None => {
-            let user = settings.postgres_user.clone().unwrap_or_else(|| "postgres".into());
-            let parts = DatabaseParts {
-                host: settings.postgres_host.clone().unwrap_or_else(|| "127.0.0.1".into()),
-                port: settings.postgres_port.unwrap_or(5432),
-                database: settings.postgres_db.clone().unwrap_or_else(|| user.clone()),
-                password: settings.postgres_password.clone(),
-                sslmode: settings.postgres_sslmode.clone(),
-                sslrootcert: settings.postgres_sslrootcert.clone(),
-                user,
-            };
-            PostgresConfig::from_parts(&parts).map_err(|error| refused_database(settings, &error))?
-        }
-    };
-    config.connections = settings.database_connections;
-    config.pooling = settings.pooling();
-    config.migrate = match settings.migrate {
-        settings::Migrate::Run => Migrate::Run,
-        settings::Migrate::Check => Migrate::Check,
-    };
-    Ok(config)
-}
-
-/// Names the setting that an error of the database speaks of.
-fn refused_database(settings: &Settings, error: &OpenError) -> Fatal {
-    let named = match settings.database_url {
-        Some(_) => "KVSTORE_DATABASE_URL (--database-url)",
-        None => "POSTGRES_HOST and the like, POSTGRES_SSLMODE and POSTGRES_SSLROOTCERT among them",
-    };
-    Fatal::new(Exit::Error, format!("{error}; the database is the one of {named}"))
 }
 
 async fn close(store: &dyn Store) -> Result<(), Fatal> {
@@ -382,7 +316,9 @@ fn announce(settings: &Settings, address: SocketAddr, encryption: Option<&Encryp
     let data = match settings.storage {
         Storage::Embedded => std::path::absolute(&settings.data_dir).unwrap_or_else(|_| settings.data_dir.clone()).display().to_string(),
         // The URL may hold a password.
-        Storage::Postgres => database(settings).map_or_else(|_| String::new(), |config| format!("PostgreSQL at {}", config.place())),
+        Storage::Postgres => {
+            database::config(settings).map_or_else(|_| String::new(), |config| format!("PostgreSQL at {}", config.place()))
+        }
     };
     let banner = Banner {
         scheme: settings.scheme(),

@@ -6,6 +6,7 @@ mod banner;
 mod client_args;
 mod cluster;
 mod commands;
+mod database;
 mod error;
 mod exit;
 mod hangup;

@@ -28,8 +28,8 @@ pub(crate) use self::{
 };
 use crate::{limits::MEMORY_MB_MIN, span::parse_seconds};
 
-/// The data tier.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+/// The data tier. It has no `==`: a `match` shows each place that a new kind has to be thought of.
+#[derive(Debug, Clone, Copy, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Storage {
     Embedded,

@@ -99,7 +99,10 @@ async fn all(settings: &Settings, unknown: Vec<String>) -> Vec<Diagnosis> {
     }
     diagnoses.push(files::look(settings.max_connections));
     diagnoses.extend(budget::look(settings.memory_mb));
-    let last_write = (settings.storage == Storage::Embedded).then(|| kvstore_embedded::last_write(&settings.data_dir)).flatten();
+    let last_write = match settings.storage {
+        Storage::Embedded => kvstore_embedded::last_write(&settings.data_dir),
+        Storage::Postgres => None,
+    };
     diagnoses.push(clock::look(last_write));
     diagnoses
 }

@@ -4,7 +4,7 @@ use clap::Args;
 use kvstore_postgres::Distributed;
 
 use crate::{
-    app,
+    database,
     exit::Exit,
     settings::{self, Given, Storage},
     terminal::output,
@@ -27,15 +27,15 @@ impl Migrate {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         settings::check_environment()?;
         let settings = self.given.resolve()?;
-        anyhow::ensure!(
-            settings.storage == Storage::Postgres,
-            "there is nothing to migrate: the storage is embedded; say --storage postgres"
-        );
+        match settings.storage {
+            Storage::Embedded => anyhow::bail!("there is nothing to migrate: the storage is embedded; say --storage postgres"),
+            Storage::Postgres => {}
+        }
         let (ran, distributed) = if self.distribute {
-            let (ran, distributed) = app::distribute(&settings)?;
+            let (ran, distributed) = database::distribute(&settings)?;
             (ran, Some(distributed))
         } else {
-            (app::migrate(&settings)?, None)
+            (database::migrate(&settings)?, None)
         };
         let said = match ran {
             0 => "the tables are up to date\n".to_owned(),

@@ -27,10 +27,11 @@ impl Settings {
             ("backup_keep", self.backup_keep.is_some()),
         ];
         let Some((name, _)) = given.into_iter().find(|(_, is_given)| *is_given) else { return Ok(()) };
-        if self.storage == Storage::Postgres {
-            bail!(
+        match self.storage {
+            Storage::Embedded => {}
+            Storage::Postgres => bail!(
                 "{name} is set, and the storage is postgres: its files are the database's; unset it, and back up with pg_basebackup or pg_dump"
-            );
+            ),
         }
         ensure!(self.backup_dir.is_some(), "{name} is set, and no backups are made without a directory: give --backup-dir");
         ensure!(self.backup_dir.as_ref().is_some_and(|dir| !dir.as_os_str().is_empty()), "backup_dir is empty; name a directory");

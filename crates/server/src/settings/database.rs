@@ -35,10 +35,13 @@ impl Settings {
             "database_pooling is {:?}; give --database-pooling (KVSTORE_DATABASE_POOLING) as `session` or `transaction`",
             self.database_pooling
         );
-        if self.storage == Storage::Embedded {
-            let given = self.database_url.as_ref().map(|_| "KVSTORE_DATABASE_URL").or(parts.first().copied());
-            let Some(name) = given else { return Ok(()) };
-            bail!("{name} is set, and the storage is embedded; unset it, or serve from the database with --storage postgres");
+        match self.storage {
+            Storage::Postgres => {}
+            Storage::Embedded => {
+                let given = self.database_url.as_ref().map(|_| "KVSTORE_DATABASE_URL").or(parts.first().copied());
+                let Some(name) = given else { return Ok(()) };
+                bail!("{name} is set, and the storage is embedded; unset it, or serve from the database with --storage postgres");
+            }
         }
         if let (Some(_), Some(part)) = (&self.database_url, parts.first()) {
             bail!("both KVSTORE_DATABASE_URL and {part} are set: give the database as a URL or in parts");

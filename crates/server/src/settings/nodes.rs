@@ -25,8 +25,9 @@ impl Settings {
     /// # Errors
     /// The setting can't be used, or the storage is embedded.
     pub(crate) fn other_nodes(&self) -> anyhow::Result<Vec<Client>> {
-        if self.storage != Storage::Postgres {
-            return Ok(Vec::new());
+        match self.storage {
+            Storage::Embedded => return Ok(Vec::new()),
+            Storage::Postgres => {}
         }
         let own = self.node_url.as_deref().and_then(|url| self.client(url).ok());
         let nodes = self.named_nodes(own.as_ref())?;
@@ -39,8 +40,9 @@ impl Settings {
     /// # Errors
     /// The setting can't be used, or does not name three or five nodes.
     pub(crate) fn cluster(&self) -> anyhow::Result<Option<Vec<String>>> {
-        if self.storage != Storage::Embedded {
-            return Ok(None);
+        match self.storage {
+            Storage::Embedded => {}
+            Storage::Postgres => return Ok(None),
         }
         let mut nodes: Vec<_> = self.named_nodes(None)?.iter().map(|node| node.url().to_owned()).collect();
         if nodes.is_empty() {

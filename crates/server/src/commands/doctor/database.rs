@@ -7,7 +7,7 @@ use kvstore_storage::{Clock, SystemClock};
 
 use super::diagnosis::Diagnosis;
 use crate::{
-    app,
+    database,
     settings::{Migrate, Settings},
 };
 
@@ -25,7 +25,7 @@ const TOOK_MAX: Duration = Duration::from_millis(10);
 const APART_MAX: Duration = Duration::from_secs(2);
 
 pub(super) async fn look(settings: &Settings) -> Vec<Diagnosis> {
-    match app::examine_database(settings).await {
+    match database::examine(settings).await {
         Ok((place, facts)) => judge(&place, &facts, settings),
         Err(error) => {
             let advice = "see that it runs, and that host, port, role, password, database and sslmode are right, and that it is the primary; `psql` with the same URL tells more";

@@ -4,7 +4,7 @@ use indicatif::BinaryBytes;
 use kvstore_postgres::RedisFacts;
 
 use super::diagnosis::Diagnosis;
-use crate::{app, settings::Settings};
+use crate::settings::Settings;
 
 const CHECK: &str = "redis";
 /// The oldest of which those who make it still take care.
@@ -12,7 +12,7 @@ const MAJOR_MIN: u32 = 6;
 
 pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
     let cache = settings.cache()?;
-    Some(match app::examine_redis(&cache).await {
+    Some(match kvstore_postgres::examine_redis(&cache).await {
         Ok(facts) => judge(&facts),
         Err(error) => {
             let advice = "see that it runs, and that REDIS_URL is right; without it every read goes to the database";
