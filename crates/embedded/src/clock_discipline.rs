@@ -15,9 +15,9 @@ use std::sync::Arc;
 use kvstore_storage::{Clock, Position};
 use kvstore_types::{DecodeError, Revision, Timestamp, limits::CLOCK_DOUBT_SECONDS};
 
-use crate::{engine::Reclaimable, limits::CLOCK_TRIAL_SECONDS};
+use crate::{engine::ExpiredEntry, limits::CLOCK_TRIAL_SECONDS};
 
-/// The name under which an engine keeps [`Saved`].
+/// The name under which an engine keeps [`ClockRecord`].
 pub(crate) const SAVED: &str = "clock";
 
 const MICROS: i64 = 1_000_000;
@@ -28,14 +28,14 @@ const TRIAL: i64 = CLOCK_TRIAL_SECONDS as i64 * MICROS;
 
 /// What is kept beside the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Saved {
+pub(crate) struct ClockRecord {
     /// While the clock is on trial: the time that store time had certainly reached when the trial began.
     pub(crate) certain: Option<Timestamp>,
     /// The latest stamp that was given before store time went back.
     pub(crate) latest: Timestamp,
 }
 
-impl Saved {
+impl ClockRecord {
     pub(crate) fn encode(self) -> [u8; 16] {
         let mut out = [0; 16];
         let (certain, latest) = out.split_at_mut(8);
@@ -76,7 +76,7 @@ pub(crate) enum Verdict {
 pub(crate) struct ClockDiscipline {
     clock: Arc<dyn Clock>,
     trial: Option<Trial>,
-    /// See [`Saved`].
+    /// See [`ClockRecord`].
     latest: Timestamp,
     /// What the clock had counted to at the last look.
     looked: Timestamp,
@@ -105,7 +105,7 @@ const fn moved(time: Timestamp, micros: i64) -> Timestamp {
 impl ClockDiscipline {
     /// Judges the clock at a start. Says at which time store time begins: before the last stamp only if a clock that was on trial turned
     /// out to be wrong.
-    pub(crate) fn start(clock: Arc<dyn Clock>, last: Position, saved: Saved, counted: Counted) -> (Self, Timestamp) {
+    pub(crate) fn start(clock: Arc<dyn Clock>, last: Position, saved: ClockRecord, counted: Counted) -> (Self, Timestamp) {
         let (machine, reached) = match counted {
             Counted::Nothing => (clock.wall(), last.stamp),
             Counted::StoreTime => (clock.now(), clock.now().max(last.stamp)),
@@ -135,8 +135,8 @@ impl ClockDiscipline {
         (Self { looked: clock.now(), clock, trial, latest, jump_is_told: false, approaches }, time)
     }
 
-    pub(crate) fn saved(&self) -> Saved {
-        Saved { certain: self.trial.as_ref().map(|trial| trial.certain), latest: self.latest }
+    pub(crate) fn saved(&self) -> ClockRecord {
+        ClockRecord { certain: self.trial.as_ref().map(|trial| trial.certain), latest: self.latest }
     }
 
     /// Compares store time with the machine's clock, and corrects it.
@@ -199,7 +199,7 @@ impl ClockDiscipline {
     }
 
     /// Whether an expired entry may be removed: not if it might not have expired by the right clock.
-    pub(crate) fn may_remove(&self, due: &Reclaimable) -> bool {
+    pub(crate) fn may_remove(&self, due: &ExpiredEntry) -> bool {
         self.trial.as_ref().is_none_or(|trial| due.revision > trial.before || due.expires_at <= trial.certain)
     }
 }

@@ -1,6 +1,7 @@
-//! `Engine`: storage below a committer.
+//! `Engine`: what the committer and the readers call. Its calls block, and those that write come from one thread at a time.
 //!
-//! Its calls block. It decides nothing about concurrency of writers: `apply` and `replace` are called by one thread at a time.
+//! There are two: `durable/`, which is served, and `memory.rs`, the specification. A new storage engine is no third one: it implements
+//! [`Tables`](crate::Tables).
 
 use std::{
     path::{Path, PathBuf},
@@ -20,7 +21,6 @@ pub use crate::read_tier::ReadTier;
 /// A batch on its way into an engine.
 #[derive(Debug, Clone)]
 pub struct Proposal {
-    /// The batch.
     pub batch: Arc<WriteBatch>,
     /// Headers loaded before it queued, so that ordering writes does not wait for the disk.
     pub headers: Option<PrefetchedHeaders>,
@@ -29,7 +29,7 @@ pub struct Proposal {
 /// Stored headers of a batch's keys as they were at a revision.
 #[derive(Debug, Clone)]
 pub struct PrefetchedHeaders {
-    /// The contents that they were read from: `replace` makes others.
+    /// The contents that they were read from: installing a snapshot makes others.
     pub generation: u64,
     /// All changes up to this revision are in `headers`; later ones may be.
     pub as_of: Revision,
@@ -49,19 +49,15 @@ impl Proposal {
 
 /// An expired entry that may be deleted, if the key still holds this revision. Ordered as they expire.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reclaimable {
-    /// When the entry expired.
+pub struct ExpiredEntry {
     pub expires_at: Timestamp,
-    /// Its revision.
     pub revision: Revision,
-    /// Its key.
     pub key: Key,
 }
 
 /// What a reclaiming deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Reclaimed {
-    /// Expired entries.
+pub struct ReclaimCounts {
     pub entries: usize,
     /// Idempotency records that had ended, a thousand at most.
     pub requests: usize,
@@ -94,53 +90,28 @@ pub type EngineStats = Vec<(&'static str, f64)>;
 
 /// A storage engine that keeps clauses E1 to E3 of the [`contract`](kvstore_storage::contract), and under a committer all others.
 pub trait Engine: Send + Sync + 'static {
-    /// The engine's name.
     fn name(&self) -> &'static str;
 
     /// Evaluates the batches in order, each against what the ones before it left, and applies those that pass in one atomic
-    /// write, together with `meta`. An answer for each batch, in order. A group without batches that carries `meta` is a tick: it
-    /// moves the stamp on to `proposed`.
+    /// write. An answer for each batch, in order.
     ///
     /// # Errors
     /// An outer [`EngineError::Write`] means that the write or sync failed: whether any of the group will be found after a restart is
     /// unknown. After any other outer error nothing was written. An inner error is that batch's alone, and it was not applied.
-    fn apply(
-        &self,
-        group: &[Proposal],
-        proposed: Timestamp,
-        meta: &[(&str, &[u8])],
-    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError>;
+    fn apply(&self, group: &[Proposal], proposed: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError>;
 
     /// Deletes entries that are still the expired ones named, and idempotency records that had ended at `certain`, in one atomic write with
-    /// its own stamp, together with `meta`.
-    ///
-    /// # Errors
-    /// As for `apply`.
-    fn reclaim(
-        &self,
-        due: &[Reclaimable],
-        certain: Timestamp,
-        proposed: Timestamp,
-        meta: &[(&str, &[u8])],
-    ) -> Result<Reclaimed, EngineError>;
+    /// its own stamp. Errors are as for `apply`.
+    fn reclaim(&self, due: &[ExpiredEntry], certain: Timestamp, proposed: Timestamp) -> Result<ReclaimCounts, EngineError>;
 
-    /// Restores entries as [`kvstore_types::evaluate_restore`] decides, in one atomic write with `meta` and the new position.
-    ///
-    /// # Errors
-    /// A read failed, and nothing was written; or the write or sync failed, as for `apply`.
-    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp, meta: &[(&str, &[u8])]) -> Result<RestoreOutcome, EngineError>;
+    /// Restores entries as [`kvstore_types::evaluate_restore`] decides, in one atomic write. Errors are as for `apply`.
+    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp) -> Result<RestoreOutcome, EngineError>;
 
     /// Expired entries at this store time in their order, from the first `after` one that was seen before. What was deleted before that one is
     /// not gone through again.
-    ///
-    /// # Errors
-    /// A read failed.
-    fn due(&self, after: Option<&Reclaimable>, now: Timestamp, limit: usize) -> Result<Vec<Reclaimable>, EngineError>;
+    fn due(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError>;
 
     /// Sets the last stamp, also back, in one synced write with `meta`: for a clock that turned out to be wrong.
-    ///
-    /// # Errors
-    /// The write or sync failed.
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError>;
 
     /// Reads a key as it is at this store time. A value over 4 KiB holds its share of the memory budget.
@@ -150,9 +121,6 @@ pub trait Engine: Send + Sync + 'static {
     fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError>;
 
     /// Loads what `apply` would otherwise read for this batch.
-    ///
-    /// # Errors
-    /// A read failed, or would block.
     fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError>;
 
     /// Reads many keys from one snapshot, at this store time or at that of the last write in the snapshot, whichever is later: the write may
@@ -171,10 +139,7 @@ pub trait Engine: Send + Sync + 'static {
     /// The position after the last applied group.
     fn position(&self) -> Position;
 
-    /// A value that a group carried.
-    ///
-    /// # Errors
-    /// A read failed.
+    /// A value that was stored beside the data, as by `set_stamp`.
     fn meta(&self, key: &str) -> Result<Option<Bytes>, EngineError>;
 
     /// The feed of its changes; `None` for an engine that keeps no log.
@@ -183,16 +148,12 @@ pub trait Engine: Send + Sync + 'static {
     }
 
     /// Makes all that was applied durable in its final place.
-    ///
-    /// # Errors
-    /// A write failed.
     fn flush(&self) -> Result<(), EngineError>;
 
     /// Writes a consistent copy to a directory that does not exist yet.
-    ///
-    /// # Errors
-    /// A write failed, or the directory exists.
-    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError>;
+    fn checkpoint(&self, _dir: &Path) -> Result<(), EngineError> {
+        Err(EngineError::Write("this engine has no files to copy".into()))
+    }
 
     /// Where checkpoints that are not kept can be made; `None` for an engine without a disk.
     fn checkpoints(&self) -> Option<PathBuf> {
@@ -203,13 +164,6 @@ pub trait Engine: Send + Sync + 'static {
     fn identity(&self) -> Option<String> {
         None
     }
-
-    /// Replaces the contents by a checkpoint's, cache included; readers see the old contents or the new.
-    ///
-    /// # Errors
-    /// The checkpoint can't be opened: the old contents stay. Or the switch can't be saved: then the next opening may find either, and nothing
-    /// more may be written.
-    fn replace(&self, dir: &Path) -> Result<(), EngineError>;
 
     /// Whether the disk has room for writes; cheap.
     fn room(&self) -> WriteAvailability {

@@ -20,7 +20,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::{
     clock_discipline::{ClockDiscipline, SAVED, Verdict},
     commit::{committer::Committer, queue::Refused},
-    engine::{Engine, Reclaimable, Reclaimed},
+    engine::{Engine, ExpiredEntry, ReclaimCounts},
     limits::{RECLAIM_ITEMS_PER_WRITTEN, RECLAIM_TURN_ITEMS_MIN},
     store_time::StoreTime,
 };
@@ -92,7 +92,7 @@ struct SweeperThread<E> {
     signal: Arc<Signal>,
     discipline: ClockDiscipline,
     /// The last expired entry that was seen.
-    last: Option<Reclaimable>,
+    last: Option<ExpiredEntry>,
     started_over: Instant,
 }
 
@@ -154,11 +154,11 @@ impl<E: Engine> SweeperThread<E> {
         let certain = self.discipline.certain(now);
         let time = Arc::clone(&self.time);
         let reclaimed = self.in_turn(&committer, move || {
-            let reclaimed = engine.reclaim(&due, certain, now, &[])?;
+            let reclaimed = engine.reclaim(&due, certain, now)?;
             time.reached(engine.position().stamp);
             Ok(reclaimed)
         })?;
-        Some(reclaimed.map(|Reclaimed { entries, requests }| {
+        Some(reclaimed.map(|ReclaimCounts { entries, requests }| {
             metrics::reclaimed(entries);
             if is_end && requests < RECLAIM_ITEMS_MAX { Progress::AllGone } else { Progress::More }
         }))

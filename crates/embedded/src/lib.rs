@@ -1,6 +1,7 @@
 //! The embedded store, in which a process owns its data directory: alone, or as a node of a cluster.
 //!
-//! It implements [`kvstore_storage::Store`], and knows nothing of HTTP, settings or the command line. `open.rs` puts the parts together.
+//! It implements [`kvstore_storage::Store`], and knows nothing of HTTP, settings or the command line. `open.rs` puts the parts together,
+//! and a storage engine implements [`Tables`].
 
 mod checkpoint;
 mod clock_discipline;
@@ -28,6 +29,7 @@ mod slow_disk;
 mod state;
 mod store;
 mod store_time;
+mod tables;
 mod watchdog;
 mod write_back;
 mod write_state;
@@ -35,12 +37,16 @@ mod writer;
 
 pub use cluster::{Accept, BoxStream, Connect, Membership, Stream};
 pub use config::{ChangesKept, EmbeddedConfig};
-pub use engine::{Disk, Engine, EngineStats, PrefetchedHeaders, Proposal, ReadTier, Reclaimable, Reclaimed, WriteAvailability};
+pub use data_dir::data_directory::DataDirectory;
+pub use engine::{Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts, WriteAvailability};
 pub use limits::CHECK_MEMORY_MB;
 pub use log::change_feed::ChangeFeed;
 #[cfg(feature = "mutants")]
 pub use mutant::mutate;
 pub use open::{
-    DATA_FORMAT, Restored, begin_cluster, check_database, check_embedded, identify, last_write, open_cluster, open_embedded, open_engine,
-    open_memory, open_memory_engine, open_memory_within, read_position, recover_cluster, restore_embedded, trims_at_once,
+    DATA_FORMAT, Restored, begin_cluster, check_database, check_embedded, identify, last_write, open_cluster, open_embedded,
+    open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_within, read_position, recover_cluster, restore_embedded,
+    trims_at_once,
 };
+pub use tables::{ReadMode, Span, Table, Tables};
+pub use write_back::write_set::WriteSet;

@@ -1,13 +1,10 @@
 //! `MemoryEngine`: the executable specification of [`Engine`]. Maps under one lock, and nothing clever: other engines are held
-//! against it. It keeps no files but the checkpoints it is asked for, ignores prefetched headers, and never waits for a disk.
+//! against it. It keeps no files, ignores prefetched headers, and never waits for a disk.
 
-mod checkpoint;
 mod contents;
 mod records;
 #[cfg(test)]
 mod tests;
-
-use std::path::Path;
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -19,7 +16,7 @@ use kvstore_types::{
 use parking_lot::RwLock;
 
 use self::contents::{Contents, value_len};
-use crate::engine::{Engine, EngineStats, PrefetchedHeaders, Proposal, ReadTier, Reclaimable, Reclaimed};
+use crate::engine::{Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts};
 
 /// An engine in memory.
 #[derive(Debug, Default)]
@@ -40,33 +37,16 @@ impl Engine for MemoryEngine {
         "memory"
     }
 
-    fn apply(
-        &self,
-        group: &[Proposal],
-        proposed: Timestamp,
-        meta: &[(&str, &[u8])],
-    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+    fn apply(&self, group: &[Proposal], proposed: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let mut contents = self.contents.write();
-        let outcomes = group.iter().map(|proposal| Ok(contents.apply(&proposal.batch, proposed))).collect();
-        contents.carry(meta);
-        if group.is_empty() && !meta.is_empty() {
-            contents.position.stamp = contents.position.stamp.max(proposed);
-        }
-        Ok(outcomes)
+        Ok(group.iter().map(|proposal| Ok(contents.apply(&proposal.batch, proposed))).collect())
     }
 
-    fn reclaim(
-        &self,
-        due: &[Reclaimable],
-        certain: Timestamp,
-        proposed: Timestamp,
-        meta: &[(&str, &[u8])],
-    ) -> Result<Reclaimed, EngineError> {
+    fn reclaim(&self, due: &[ExpiredEntry], certain: Timestamp, proposed: Timestamp) -> Result<ReclaimCounts, EngineError> {
         let mut contents = self.contents.write();
-        contents.carry(meta);
         let stamp = next_stamp(contents.position.stamp, proposed);
         let mut entries = 0;
-        for Reclaimable { key, revision, .. } in due {
+        for ExpiredEntry { key, revision, .. } in due {
             let ended = |(header, _): &(Header, Value)| header.revision == *revision && !header.is_live(stamp);
             if contents.entries.get(key).is_some_and(ended) {
                 contents.entries.remove(key);
@@ -77,10 +57,10 @@ impl Engine for MemoryEngine {
         if entries + requests > 0 {
             contents.position.stamp = stamp;
         }
-        Ok(Reclaimed { entries, requests })
+        Ok(ReclaimCounts { entries, requests })
     }
 
-    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp, meta: &[(&str, &[u8])]) -> Result<RestoreOutcome, EngineError> {
+    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp) -> Result<RestoreOutcome, EngineError> {
         let mut contents = self.contents.write();
         let current: Vec<_> = batch.items().iter().map(|item| contents.entries.get(&item.key).map(|(header, _)| *header)).collect();
         let Position { revision, stamp } = contents.position;
@@ -89,15 +69,14 @@ impl Engine for MemoryEngine {
             contents.entries.insert(item.key.clone(), (item.header, item.value.clone()));
         }
         contents.position = Position { revision: done.revision, stamp: done.stamp };
-        contents.carry(meta);
         Ok(done.outcome)
     }
 
-    fn due(&self, after: Option<&Reclaimable>, now: Timestamp, limit: usize) -> Result<Vec<Reclaimable>, EngineError> {
+    fn due(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError> {
         let contents = self.contents.read();
         let expired = contents.entries.iter().filter_map(|(key, (header, _))| {
             let expires_at = header.expires_at.filter(|at| *at <= now)?;
-            Some(Reclaimable { expires_at, revision: header.revision, key: key.clone() })
+            Some(ExpiredEntry { expires_at, revision: header.revision, key: key.clone() })
         });
         let mut due: Vec<_> = expired.filter(|due| after.is_none_or(|after| due > after)).collect();
         due.sort();
@@ -108,7 +87,7 @@ impl Engine for MemoryEngine {
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> {
         let mut contents = self.contents.write();
         contents.position.stamp = stamp;
-        contents.carry(meta);
+        contents.meta.extend(meta.iter().map(|(name, value)| ((*name).to_owned(), Bytes::copy_from_slice(value))));
         Ok(())
     }
 
@@ -156,16 +135,6 @@ impl Engine for MemoryEngine {
     }
 
     fn flush(&self) -> Result<(), EngineError> {
-        Ok(())
-    }
-
-    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
-        checkpoint::save(&self.contents.read(), dir)
-    }
-
-    fn replace(&self, dir: &Path) -> Result<(), EngineError> {
-        let contents = checkpoint::load(dir)?;
-        *self.contents.write() = contents;
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use kvstore_storage::{BackupDir, BackupError, Budget, CheckObserver, Checked, Clock, EngineError, OpenError, Position, Store};
+use kvstore_storage::{BackupDir, BackupError, Budget, Clock, EngineError, OpenError, Position, Store};
 use kvstore_types::{FeedCursor, Timestamp};
 
 use crate::{
@@ -12,24 +12,34 @@ use crate::{
     },
     config::EmbeddedConfig,
     data_dir,
-    durable::{LogOf, RocksEngine},
+    durable::{DurableEngine, LogOf, read_only},
     engine::Engine,
     log::{
         change_feed::ChangeFeed,
         wal::{RecordId, mark},
     },
     memory::MemoryEngine,
-    rocksdb,
+    rocksdb::{RocksEngine, RocksTables},
     store::Embedded,
+    tables::Tables,
 };
-pub use crate::{data_dir::identity::DATA_FORMAT, disk::file_system::trims_at_once};
+pub use crate::{
+    data_dir::{data_directory::identify, identity::DATA_FORMAT},
+    disk::file_system::trims_at_once,
+    rocksdb::{check_database, check_embedded},
+};
 
 /// Opens, or makes, the embedded store in a data directory. Blocks while the log is checked and replayed.
 ///
 /// # Errors
 /// See [`OpenError`]; nothing is changed on disk then.
 pub fn open_embedded(config: &EmbeddedConfig, clock: Arc<dyn Clock>) -> Result<Arc<dyn Store>, OpenError> {
-    let engine = RocksEngine::open(config)?;
+    open_embedded_on::<RocksTables>(config, clock)
+}
+
+/// The same on the tables of any storage engine.
+pub fn open_embedded_on<T: Tables>(config: &EmbeddedConfig, clock: Arc<dyn Clock>) -> Result<Arc<dyn Store>, OpenError> {
+    let engine = DurableEngine::<T>::open(config)?;
     let store = Embedded::start(engine, clock, config.reclaim_every).map_err(|error| OpenError::Other(error.to_string()))?;
     Ok(store)
 }
@@ -157,7 +167,7 @@ pub fn open_memory_within(budget: Budget, clock: Arc<dyn Clock>) -> std::io::Res
     Ok(store)
 }
 
-/// Opens, or makes, the engine in a data directory, for whoever orders writes by other means than the embedded store.
+/// Opens, or makes, the engine in a data directory, without a committer: for the suite of engines.
 ///
 /// # Errors
 /// See [`OpenError`]; nothing is changed on disk then.
@@ -180,7 +190,7 @@ pub struct Restored {
 /// # Errors
 /// See [`OpenError`].
 pub fn read_position(database: &Path) -> Result<Position, OpenError> {
-    Ok(rocksdb::reached(database)?.position)
+    Ok(read_only::reached::<RocksTables>(database)?.position)
 }
 
 /// Makes a data directory from a backup. `progress` is told the bytes of each piece. Blocks.
@@ -188,46 +198,24 @@ pub fn read_position(database: &Path) -> Result<Position, OpenError> {
 /// # Errors
 /// The backup is damaged, the directory holds data or is in use, or it can't be written. What was made is removed then.
 pub fn restore_embedded(backup: &BackupDir, data_dir: &Path, progress: &mut dyn FnMut(u64)) -> Result<Restored, BackupError> {
-    let restoring = data_dir::Restoring::begin(data_dir)?;
-    let reached = rocksdb::reached(&backup.files()).map_err(damaged_backup)?;
+    let target = data_dir::RestoreTarget::begin::<RocksTables>(data_dir)?;
+    let reached = read_only::reached::<RocksTables>(&backup.files()).map_err(damaged_backup)?;
     let position = reached.position;
     if position.revision < backup.manifest().revision() {
         let (found, promised) = (position.revision, backup.manifest().revision());
         return Err(BackupError::Damaged(format!("it ends at revision {found}, and was written with {promised}")));
     }
-    backup.copy_to(&restoring.database(), progress)?;
-    let identity = restoring
-        .finish(&backup.manifest().identity, reached)
-        .map_err(|source| BackupError::Write { path: data_dir.to_owned(), source })?;
+    backup.copy_to(&target.database(), progress)?;
+    let identity =
+        target.finish(&backup.manifest().identity, reached).map_err(|source| BackupError::Write { path: data_dir.to_owned(), source })?;
     Ok(Restored { identity, position })
-}
-
-/// The identity of the store in a data directory that no process uses. Nothing is changed.
-///
-/// # Errors
-/// See [`OpenError`].
-pub fn identify(data_dir: &Path) -> Result<String, OpenError> {
-    data_dir::identify(data_dir)
 }
 
 /// When the store in a data directory that no process uses was last written, by the clock of then; `None` where that can't be told. Nothing
 /// is changed. Blocks.
 #[must_use]
 pub fn last_write(data_dir: &Path) -> Option<Timestamp> {
-    rocksdb::last_write(data_dir)
-}
-
-/// Reads everything in a data directory that no process uses, and changes nothing. Damage is a finding, not an error. Blocks.
-///
-/// # Errors
-/// The directory is in use, not ours, or of a newer version.
-pub fn check_embedded(data_dir: &Path, observer: &mut dyn CheckObserver) -> Result<Checked, OpenError> {
-    rocksdb::check_data_dir(data_dir, observer)
-}
-
-/// The same for a database that lies in this directory, such as a checkpoint's, with this much memory in MiB.
-pub fn check_database(database: &Path, memory_mb: u64, observer: &mut dyn CheckObserver) -> Checked {
-    rocksdb::check_database(database, memory_mb, observer)
+    read_only::last_write::<RocksTables>(data_dir)
 }
 
 /// A damaged database in a backup is a damaged backup.

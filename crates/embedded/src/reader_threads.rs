@@ -27,10 +27,10 @@ type Job = Box<dyn FnOnce() -> u64 + Send>;
 const LARGE_BYTES: u64 = 4 << 20;
 
 /// A bounded number of threads, and the queue before them.
-pub(crate) struct ReaderThreads(Arc<Shared>);
+pub(crate) struct ReaderThreads(Arc<PoolState>);
 
 #[derive(Default)]
-struct Shared {
+struct PoolState {
     state: Mutex<ReadQueue>,
 }
 
@@ -93,7 +93,7 @@ impl ReaderThreads {
 
 /// A read's place in the queue. The read leaves with it.
 struct QueueSlot<'a> {
-    shared: &'a Shared,
+    shared: &'a PoolState,
     /// `None` once the read was made.
     number: Option<u64>,
 }
@@ -129,7 +129,7 @@ impl ReadQueue {
     }
 }
 
-impl Shared {
+impl PoolState {
     fn queue(&self, job: Job) -> Result<u64, StoreError> {
         let mut state = self.state.lock();
         if state.jobs.len() >= READ_QUEUE_MAX {

@@ -1,7 +1,7 @@
 //! For tests: an engine over a disk that stands still while a test wants it to.
 #![cfg(test)]
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvstore_storage::{EngineError, Held, Position};
@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use crate::{
-    engine::{Engine, EngineStats, PrefetchedHeaders, Proposal, ReadTier, Reclaimable, Reclaimed},
+    engine::{Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts},
     memory::MemoryEngine,
 };
 
@@ -51,14 +51,14 @@ pub(crate) async fn has_begun(groups: &Semaphore) {
 #[rustfmt::skip]
 impl Engine for SlowDisk {
     fn name(&self) -> &'static str { "slow disk" }
-    fn apply(&self, group: &[Proposal], proposed: Timestamp, meta: &[(&str, &[u8])]) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+    fn apply(&self, group: &[Proposal], proposed: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         self.begun.add_permits(1);
         let _disk = self.disk.blocking_lock();
-        self.inner.apply(group, proposed, meta)
+        self.inner.apply(group, proposed)
     }
-    fn reclaim(&self, due: &[Reclaimable], certain: Timestamp, proposed: Timestamp, meta: &[(&str, &[u8])]) -> Result<Reclaimed, EngineError> { self.inner.reclaim(due, certain, proposed, meta) }
-    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp, meta: &[(&str, &[u8])]) -> Result<RestoreOutcome, EngineError> { self.inner.restore(batch, proposed, meta) }
-    fn due(&self, after: Option<&Reclaimable>, now: Timestamp, limit: usize) -> Result<Vec<Reclaimable>, EngineError> { self.inner.due(after, now, limit) }
+    fn reclaim(&self, due: &[ExpiredEntry], certain: Timestamp, proposed: Timestamp) -> Result<ReclaimCounts, EngineError> { self.inner.reclaim(due, certain, proposed) }
+    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp) -> Result<RestoreOutcome, EngineError> { self.inner.restore(batch, proposed) }
+    fn due(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError> { self.inner.due(after, now, limit) }
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> { self.inner.set_stamp(stamp, meta) }
     fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError> { self.inner.get(key, projection, now, tier) }
     fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError> { self.inner.prefetch(batch, tier) }
@@ -67,7 +67,5 @@ impl Engine for SlowDisk {
     fn position(&self) -> Position { self.inner.position() }
     fn meta(&self, key: &str) -> Result<Option<Bytes>, EngineError> { self.inner.meta(key) }
     fn flush(&self) -> Result<(), EngineError> { self.inner.flush() }
-    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> { self.inner.checkpoint(dir) }
-    fn replace(&self, dir: &Path) -> Result<(), EngineError> { self.inner.replace(dir) }
     fn stats(&self) -> EngineStats { self.inner.stats() }
 }

@@ -26,21 +26,12 @@ pub(crate) trait State: Send + Sync {
     fn recent_changes(&self) -> MutexGuard<'_, RecentChanges>;
 
     /// The stored header of a key, of an expired entry too. It may come from disk.
-    ///
-    /// # Errors
-    /// A read failed.
     fn header(&self, key: &Key) -> Result<Option<Header>, EngineError>;
 
     /// The value of a key that has a header. It may come from disk.
-    ///
-    /// # Errors
-    /// A read failed.
     fn value(&self, key: &Key) -> Result<Value, EngineError>;
 
     /// The record that is kept under an idempotency key.
-    ///
-    /// # Errors
-    /// A read failed.
     fn request(&self, key: &IdempotencyKey) -> Result<Option<IdempotencyRecord>, EngineError>;
 
     /// Applies the next record of the log, and shows it to readers. Where the disk has no room for it, it waits.

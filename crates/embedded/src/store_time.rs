@@ -14,7 +14,7 @@ use kvstore_storage::{Clock, EngineError};
 use kvstore_types::Timestamp;
 
 use crate::{
-    clock_discipline::{ClockDiscipline, Counted, SAVED, Saved},
+    clock_discipline::{ClockDiscipline, ClockRecord, Counted, SAVED},
     engine::{Engine, WriteAvailability},
 };
 
@@ -43,7 +43,7 @@ impl StoreTime {
     /// What is known of the clock can't be read, or written.
     pub(crate) fn start<E: Engine>(engine: &E, clock: Arc<dyn Clock>, counted: Counted) -> Result<(Self, ClockDiscipline), EngineError> {
         let last = engine.position();
-        let saved = engine.meta(SAVED)?.map(|bytes| Saved::decode(&bytes)).transpose()?.unwrap_or_default();
+        let saved = engine.meta(SAVED)?.map(|bytes| ClockRecord::decode(&bytes)).transpose()?.unwrap_or_default();
         let (discipline, begins) = ClockDiscipline::start(Arc::clone(&clock), last, saved, counted);
         let stamp = last.stamp.min(begins);
         if discipline.saved() != saved && engine.room() != WriteAvailability::Damaged {

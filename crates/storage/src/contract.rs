@@ -69,9 +69,9 @@
 //! - C32. The access document is an entry like others to reads, writes and conditions on its key, and no range holds it.
 //!
 //! **Engines**
-//! - E1. `apply` takes a group in order, as one atomic write with `meta`; a read error fails one member, a write error all.
-//! - E2. `meta` values change with the group that carries them and are read back after a reopening.
-//! - E3. A checkpoint opens as an engine with the same contents; `replace` swaps contents as a whole, cache included.
+//! - E1. `apply` takes a group in order, as one atomic write; a read error fails one member, a write error all.
+//! - E2. `meta` values change in one write with the stamp, and are read back after a reopening.
+//! - E3. A checkpoint opens as an engine with the same contents.
 
 /// A clause's number and what it is about.
 pub const CLAUSES: &[(&str, &str)] = &[
@@ -108,6 +108,6 @@ pub const CLAUSES: &[(&str, &str)] = &[
     ("C31", "patches are made of what is there when their batch is applied"),
     ("C32", "the access document is an entry that no range holds"),
     ("E1", "a group is one atomic write"),
-    ("E2", "meta changes with its group"),
-    ("E3", "checkpoint and replace are whole"),
+    ("E2", "meta changes with the stamp"),
+    ("E3", "a checkpoint is whole"),
 ];

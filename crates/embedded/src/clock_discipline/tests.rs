@@ -51,7 +51,7 @@ fn last(stamp: Timestamp) -> Position {
 }
 
 fn start(machine: &Arc<Machine>, stamp: Timestamp) -> (ClockDiscipline, Timestamp) {
-    ClockDiscipline::start(machine.clone(), last(stamp), Saved::default(), Counted::Nothing)
+    ClockDiscipline::start(machine.clone(), last(stamp), ClockRecord::default(), Counted::Nothing)
 }
 
 fn since_start(clock: &Machine) -> i64 {
@@ -72,8 +72,8 @@ fn a_new_leader_goes_on_with_the_time_of_the_last_one() {
     for wrong_by in [-50 * HOUR, -10, 10, 50 * HOUR] {
         let machine = Machine::at(START);
         machine.set(wrong_by);
-        let (mut discipline, begins) = ClockDiscipline::start(machine.clone(), last(START), Saved::default(), Counted::StoreTime);
-        assert_eq!((begins, discipline.saved()), (START, Saved::default()), "wrong by {wrong_by} s: nothing is on trial");
+        let (mut discipline, begins) = ClockDiscipline::start(machine.clone(), last(START), ClockRecord::default(), Counted::StoreTime);
+        assert_eq!((begins, discipline.saved()), (START, ClockRecord::default()), "wrong by {wrong_by} s: nothing is on trial");
         for _ in 0..100 {
             machine.pass(1);
             assert_eq!(discipline.look(), Verdict::Kept);
@@ -128,7 +128,7 @@ fn a_clock_far_past_the_last_write_is_on_trial_for_an_hour() {
     let machine = Machine::at(moved(START, 24 * HOUR * MICROS));
     let (mut discipline, begins) = start(&machine, START);
     assert_eq!(begins, machine.wall(), "what expired meanwhile is hidden");
-    let due = |revision, after: i64| Reclaimable {
+    let due = |revision, after: i64| ExpiredEntry {
         expires_at: moved(START, after * MICROS),
         revision: Revision(revision),
         key: kvstore_types::Key::new("k").expect("a key"),
@@ -142,7 +142,7 @@ fn a_clock_far_past_the_last_write_is_on_trial_for_an_hour() {
     machine.pass(HOUR);
     assert_eq!(discipline.look(), Verdict::Trusted);
     assert!(discipline.may_remove(&due(7, HOUR * 23)));
-    assert_eq!(discipline.saved(), Saved::default());
+    assert_eq!(discipline.saved(), ClockRecord::default());
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn a_clock_that_is_set_right_during_its_trial_takes_store_time_back() {
     let right = moved(START, 30 * MICROS);
     assert_eq!(discipline.look(), Verdict::TurnBack(right));
     discipline.turn_back(right, moved(START, 2 * HOUR * MICROS));
-    assert_eq!(discipline.saved(), Saved { certain: None, latest: moved(START, 2 * HOUR * MICROS) });
+    assert_eq!(discipline.saved(), ClockRecord { certain: None, latest: moved(START, 2 * HOUR * MICROS) });
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_clock_that_was_wrong_at_the_last_start_takes_store_time_back() {
     let written = moved(START, 24 * HOUR * MICROS);
     let (discipline, begins) = ClockDiscipline::start(right.clone(), last(written), discipline.saved(), Counted::Nothing);
     assert_eq!((begins, right.now()), (right.wall(), right.wall()));
-    assert_eq!(discipline.saved(), Saved { certain: None, latest: written });
+    assert_eq!(discipline.saved(), ClockRecord { certain: None, latest: written });
     // Without a trial nobody can tell which of two clocks was wrong, and time never goes back.
     let (_, begins) = start(&Machine::at(START), written);
     assert_eq!(begins, written);
@@ -173,9 +173,9 @@ fn a_clock_that_was_wrong_at_the_last_start_takes_store_time_back() {
 
 #[test]
 fn what_is_kept_comes_back() {
-    for saved in [Saved::default(), Saved { certain: Some(START), latest: moved(START, 5) }] {
-        assert_eq!(Saved::decode(&saved.encode()), Ok(saved));
+    for saved in [ClockRecord::default(), ClockRecord { certain: Some(START), latest: moved(START, 5) }] {
+        assert_eq!(ClockRecord::decode(&saved.encode()), Ok(saved));
     }
-    assert_eq!(Saved::decode(&[0; 9]), Err(DecodeError::OutOfRange));
-    assert_eq!(Saved::decode(&[0; 7]), Err(DecodeError::Truncated));
+    assert_eq!(ClockRecord::decode(&[0; 9]), Err(DecodeError::OutOfRange));
+    assert_eq!(ClockRecord::decode(&[0; 7]), Err(DecodeError::Truncated));
 }

@@ -50,7 +50,7 @@ pub(crate) struct Committer {
 }
 
 enum Job {
-    Write(Pending),
+    Write(PendingWrite),
     Restore(PendingRestore),
     Task(Task),
 }
@@ -58,7 +58,7 @@ enum Job {
 /// What has to be done between two groups. An error ends the store.
 pub(crate) type Task = Box<dyn FnOnce() -> Result<(), EngineError> + Send>;
 
-struct Pending {
+struct PendingWrite {
     proposal: Proposal,
     weight: usize,
     reply: oneshot::Sender<Delivery>,
@@ -92,7 +92,7 @@ impl Committer {
     pub(crate) async fn submit(&self, proposal: Proposal) -> Result<Outcome, StoreError> {
         let (reply, answer) = oneshot::channel();
         let weight = proposal.weight();
-        self.wait(Job::Write(Pending { proposal, weight, reply }), answer).await?.outcome
+        self.wait(Job::Write(PendingWrite { proposal, weight, reply }), answer).await?.outcome
     }
 
     /// Queues entries to restore and waits for what becomes of them.
@@ -239,7 +239,7 @@ impl<E: Engine> Worker<E> {
     }
 
     /// Takes what is queued, up to the limits of a group.
-    fn gather(&self, first: Pending) -> Vec<Pending> {
+    fn gather(&self, first: PendingWrite) -> Vec<PendingWrite> {
         let mut bytes = first.weight;
         let mut group = Vec::with_capacity(64);
         group.push(first);
@@ -252,12 +252,12 @@ impl<E: Engine> Worker<E> {
         group
     }
 
-    fn commit(&self, group: Vec<Pending>) -> Result<(), String> {
+    fn commit(&self, group: Vec<PendingWrite>) -> Result<(), String> {
         self.metrics.group(group.len());
         self.written.fetch_add(group.iter().map(|pending| pending.proposal.batch.items().len()).sum(), Ordering::Relaxed);
         let (proposals, replies) = group.into_iter().map(|pending| (pending.proposal, pending.reply)).unzip();
         let waiters = Waiters { proposals, replies };
-        let applied = self.engine.apply(&waiters.proposals, self.time.begin_group(), &[]);
+        let applied = self.engine.apply(&waiters.proposals, self.time.begin_group());
         // After a write that failed, store time stands: the group may be found applied at the next start.
         if !matches!(applied, Err(EngineError::Write(_))) {
             self.time.end_group(self.engine.position().stamp);
@@ -275,7 +275,7 @@ impl<E: Engine> Worker<E> {
     }
 
     fn restore(&self, PendingRestore { batch, reply }: PendingRestore) -> Result<(), String> {
-        let outcome = self.engine.restore(&batch, self.time.clock(), &[]);
+        let outcome = self.engine.restore(&batch, self.time.clock());
         self.time.reached(self.engine.position().stamp);
         let go_on = outcome.as_ref().err().map_or(Ok(()), go_on_after);
         // A caller that went away does not need its answer.
@@ -295,7 +295,7 @@ impl Job {
     fn refuse(self, error: StoreError) {
         // Callers that went away do not need their answer.
         match self {
-            Self::Write(Pending { proposal, reply, .. }) => {
+            Self::Write(PendingWrite { proposal, reply, .. }) => {
                 drop(reply.send(Delivery::of(proposal, Err(error))));
             }
             Self::Restore(PendingRestore { reply, .. }) => drop(reply.send(Err(error))),

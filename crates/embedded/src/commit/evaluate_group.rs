@@ -14,7 +14,7 @@ use crate::{
 type Outcomes = Vec<Result<Outcome, EngineError>>;
 
 /// What a group came to.
-pub(crate) struct Evaluated {
+pub(crate) struct GroupEvaluation {
     /// An outcome for each batch, in their order.
     pub(crate) outcomes: Outcomes,
     /// What all of them changed.
@@ -24,21 +24,13 @@ pub(crate) struct Evaluated {
 }
 
 /// Decides each batch in turn.
-pub(crate) fn evaluate_group<S: State>(state: &S, proposals: &[Proposal], proposed: Timestamp, meta: &[(&str, &[u8])]) -> Evaluated {
-    let mut group = Group::new(state, meta);
+pub(crate) fn evaluate_group<S: State>(state: &S, proposals: &[Proposal], proposed: Timestamp) -> GroupEvaluation {
+    let mut group = Group::new(state);
     let items = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
     group.places.reserve(items);
     group.record.keys.reserve(items);
     let outcomes: Outcomes = proposals.iter().map(|proposal| group.add(proposal, proposed)).collect();
-    if proposals.is_empty() {
-        group.record.position.stamp = group.record.position.stamp.max(proposed);
-    }
-    Evaluated { outcomes, record: group.record, decided_at: group.decided_at }
-}
-
-/// Values that a group carries, as a record holds them.
-pub(crate) fn carried(meta: &[(&str, &[u8])]) -> Vec<(String, Vec<u8>)> {
-    meta.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec())).collect()
+    GroupEvaluation { outcomes, record: group.record, decided_at: group.decided_at }
 }
 
 /// A group on its way to the log.
@@ -52,9 +44,9 @@ struct Group<'a, S> {
 }
 
 impl<'a, S: State> Group<'a, S> {
-    fn new(state: &'a S, meta: &[(&str, &[u8])]) -> Self {
+    fn new(state: &'a S) -> Self {
         let (position, request_bytes) = (state.position(), state.request_bytes());
-        let record = CommitRecord { position, request_bytes, meta: carried(meta), ..CommitRecord::default() };
+        let record = CommitRecord { position, request_bytes, ..CommitRecord::default() };
         Self { state, decided_at: position.stamp, record, places: HashMap::default(), requests: HashMap::default() }
     }
 

@@ -3,7 +3,6 @@
 use kvstore_storage::{EngineError, Position};
 use kvstore_types::{RestoreBatch, RestoreItem, RestoreOutcome, Timestamp, evaluate_restore};
 
-use super::evaluate_group::carried;
 use crate::{
     log::commit_record::{After, CommitRecord, KeyChange},
     state::State,
@@ -14,7 +13,6 @@ pub(crate) fn restore<S: State>(
     state: &S,
     batch: &RestoreBatch,
     proposed: Timestamp,
-    meta: &[(&str, &[u8])],
 ) -> Result<(RestoreOutcome, CommitRecord), EngineError> {
     let current: Vec<_> = batch.items().iter().map(|item| state.header(&item.key)).collect::<Result<_, _>>()?;
     let before = state.position();
@@ -24,7 +22,6 @@ pub(crate) fn restore<S: State>(
         position: Position { revision: done.revision, stamp: done.stamp },
         request_bytes: state.request_bytes(),
         keys: done.entries.iter().map(put).collect(),
-        meta: carried(meta),
         ..CommitRecord::default()
     };
     Ok((done.outcome, record))

@@ -25,14 +25,14 @@ const DIGITS_MIN: usize = 6;
 
 /// What the file says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Current {
+pub(super) struct CurrentFile {
     /// The name of the database that is served.
     pub(super) database: String,
     /// Those that were replaced, and copies that were not finished.
     pub(super) removable: Vec<String>,
 }
 
-impl Current {
+impl CurrentFile {
     pub(super) fn first() -> Self {
         Self { database: FIRST.to_owned(), removable: Vec::new() }
     }
@@ -53,14 +53,14 @@ impl Current {
 }
 
 /// Reads the file. `None` where no database was ever served.
-pub(super) fn read(root: &Path) -> Result<Option<Current>, OpenError> {
+pub(super) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
     let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
     let text = match fs::read(root.join(FILE)) {
         Ok(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(unusable(error)),
     };
-    if let Some(current) = text.as_deref().and_then(Current::parse) {
+    if let Some(current) = text.as_deref().and_then(CurrentFile::parse) {
         return Ok(Some(current));
     }
     let databases = databases(root).map_err(unusable)?;
@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn what_was_written_is_read_and_nothing_else_is_taken_for_a_name() {
         let root = tempfile::TempDir::new().expect("a directory");
-        let current = Current { database: "db-000012".into(), removable: vec!["db-000011".into(), "db-000013".into()] };
+        let current = CurrentFile { database: "db-000012".into(), removable: vec!["db-000011".into(), "db-000013".into()] };
         current.write(root.path()).expect("written");
         assert_eq!(read(root.path()).expect("readable"), Some(current));
         // A name that was cut off, a path, and a line of something else.
@@ -122,6 +122,6 @@ mod tests {
             assert!(matches!(read(root.path()), Err(OpenError::Incomplete(_))), "{text:?} was taken");
         }
         fs::write(root.path().join(FILE), "db-000001").expect("writable");
-        assert_eq!(read(root.path()).expect("as an editor may leave it"), Some(Current::first()));
+        assert_eq!(read(root.path()).expect("as an editor may leave it"), Some(CurrentFile::first()));
     }
 }

@@ -4,8 +4,8 @@
 //! LOCK          held by the process that uses the directory
 //! IDENTITY      the format and a random id; of a restored store also what it was restored from
 //! CURRENT       the name of the current database, from the moment that it was opened for the first time (`current.rs`)
-//! db-000001/    RocksDB, which keeps the state; in `wal/` the write-ahead log
-//! MARK          how far acknowledged writes go (`../wal/mark.rs`); ACCEPT_LOSS beside it lets one start go on without the missing ones
+//! db-000001/    the tables, which keep the state; in `wal/` the write-ahead log
+//! MARK          how far acknowledged writes go (`log/wal/mark.rs`); ACCEPT_LOSS beside it lets one start go on without the missing ones
 //! damaged/      tails that were cut off a damaged log
 //! RESERVE       room on the disk for a start; RESERVED_INODES/ beside it, room for new files
 //! checkpoints/  copies that are being read; what is there at a start is left over
@@ -25,35 +25,33 @@ use kvstore_storage::{
 };
 use kvstore_types::Revision;
 use parking_lot::Mutex;
-use rustix::fs::{Mode, OFlags};
 
 use super::{
-    current::{self, Current},
+    current::{self, CurrentFile},
     identity::{Owner, begun_at, begun_identity, check_identity, new_identity, not_ours, restored_at},
     lock::{Lock, check_free, lock},
 };
 use crate::{
     disk::small_files::{remove_if_there, write_atomically},
     log::wal::{RecordId, mark},
-    rocksdb::errors::file_error,
 };
 
 /// Marks a directory that a restore has not finished.
 pub(crate) const RESTORING: &str = "RESTORING";
 
-/// The term of what the data had before a cluster began with them.
+/// Raft term of records written before the store joined a cluster.
 const BEGUN_TERM: u64 = 1;
 
 /// A data directory that this process holds.
-pub(crate) struct DataDirectory {
+pub struct DataDirectory {
     root: PathBuf,
+    owner: Owner,
     identity: String,
     /// The last revision of the backup that it was made from.
     restored_at: Option<Revision>,
     /// See [`begun_at`].
     begun_at: Option<RecordId>,
-    current: Mutex<Current>,
-    /// No database was ever opened here.
+    current: Mutex<CurrentFile>,
     is_new: bool,
     _lock: Lock,
 }
@@ -62,7 +60,7 @@ impl DataDirectory {
     pub(crate) fn open(root: &Path, owner: Owner) -> Result<Self, OpenError> {
         let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
         check_permissions(root, Purpose::Serve)?;
-        // Asked before anything is made: a directory of somebody else's is left as it was.
+        // Asked before anything is made: a foreign directory is left as it was.
         refuse_others(root)?;
         create_private_dir(root).map_err(unusable)?;
         let lock = lock(root)?;
@@ -80,11 +78,8 @@ impl DataDirectory {
         let (identity, restored_at) = (check_identity(root, &text, Some(owner))?, restored_at(&text));
         let named = current::read(root)?;
         let is_new = named.is_none();
-        let current = named.unwrap_or_else(Current::first);
-        let database = root.join(&current.database);
-        if !is_new || holds_data(&database).map_err(unusable)? {
-            check_is_whole(&database)?;
-        } else if was_used && !database.exists() {
+        let current = named.unwrap_or_else(CurrentFile::first);
+        if is_new && was_used && !root.join(&current.database).exists() {
             tracing::warn!(
                 path = %root.display(),
                 "this data directory was used before, and there is no database in it: the store begins empty. If it held data, stop and restore a backup"
@@ -93,6 +88,7 @@ impl DataDirectory {
         shut_out_others(root);
         Ok(Self {
             root: root.to_owned(),
+            owner,
             identity,
             restored_at,
             begun_at: begun_at(&text),
@@ -106,8 +102,12 @@ impl DataDirectory {
         &self.root
     }
 
-    /// Whether no database was ever opened here.
-    pub(crate) const fn is_new(&self) -> bool {
+    pub(crate) const fn owner(&self) -> Owner {
+        self.owner
+    }
+
+    /// Whether no database was ever opened here. A first start that was cut short may have left files.
+    pub const fn is_new(&self) -> bool {
         self.is_new
     }
 
@@ -116,9 +116,8 @@ impl DataDirectory {
         self.root.join(&self.current.lock().database)
     }
 
-    /// Notes that the current database was opened: from now on it must be there, and copies beside it are not needed any more. Says
-    /// whether any were removed.
-    pub(crate) fn opened(&self) -> io::Result<bool> {
+    /// Notes that the current database was opened: from now on it must be there, and copies beside it are not needed any more.
+    pub(crate) fn opened(&self) -> io::Result<()> {
         if self.is_new {
             self.current.lock().write(&self.root)?;
         }
@@ -160,35 +159,13 @@ impl DataDirectory {
         self.root.join("damaged")
     }
 
-    /// Whether the file system lets writes go around the page cache (`O_DIRECT`). Nearly all do.
-    pub(crate) fn takes_direct_writes(&self) -> bool {
-        rustix::fs::open(self.root.join("LOCK"), OFlags::RDWR | OFlags::DIRECT, Mode::empty()).is_ok()
-    }
-
-    /// Copies a checkpoint in, under a name of its own. It is not current yet.
-    pub(crate) fn adopt(&self, checkpoint: &Path) -> io::Result<PathBuf> {
-        check_is_whole(checkpoint).map_err(io::Error::other)?;
-        let name = current::next_name(&self.root)?;
-        let next = self.root.join(&name);
-        let mut current = self.current.lock();
-        current.removable.push(name);
-        // Before the first file: what a crash leaves of the copy goes at the next start.
-        current.write(&self.root)?;
-        drop(current);
-        let copied = copy_database(checkpoint, &next);
-        if copied.is_err() {
-            self.discard(&next);
-        }
-        copied.map(|()| next)
-    }
-
     /// Moves a copy in that lies in this directory, under a name of its own. It is not current yet.
     pub(crate) fn take_over(&self, copy: &Path) -> io::Result<PathBuf> {
-        check_is_whole(copy).map_err(io::Error::other)?;
         let name = current::next_name(&self.root)?;
         let next = self.root.join(&name);
         let mut current = self.current.lock();
         current.removable.push(name);
+        // Before the move: what a crash leaves of the copy goes at the next start.
         current.write(&self.root)?;
         drop(current);
         fs::rename(copy, &next)?;
@@ -204,36 +181,36 @@ impl DataDirectory {
         let mut removable = current.removable.clone();
         removable.push(current.database.clone());
         removable.retain(|other| other != name && self.root.join(other).exists());
-        let next = Current { database: name.to_owned(), removable };
+        let next = CurrentFile { database: name.to_owned(), removable };
         next.write(&self.root)?;
         *current = next;
         Ok(())
     }
 
-    /// Removes a copy. Says whether it is gone.
-    pub(crate) fn discard(&self, copy: &Path) -> bool {
-        let removed = fs::remove_dir_all(copy);
-        if let Err(error) = &removed {
+    /// Removes a copy.
+    pub(crate) fn discard(&self, copy: &Path) {
+        if let Err(error) = fs::remove_dir_all(copy) {
             tracing::warn!(path = %copy.display(), %error, "a copy that is not needed could not be removed; remove it by hand");
         }
-        removed.is_ok()
     }
 
     /// Removes what crashes left: copies that were being read, and databases that were replaced or never became current. Any other
     /// database may be the only copy of what it holds.
-    fn remove_leftovers(&self) -> io::Result<bool> {
-        let mut removed = self.checkpoints().exists() && self.discard(&self.checkpoints());
+    fn remove_leftovers(&self) -> io::Result<()> {
+        if self.checkpoints().exists() {
+            self.discard(&self.checkpoints());
+        }
         let current = self.current.lock();
         for name in current::databases(&self.root)? {
             let path = self.root.join(&name);
             if current.removable.contains(&name) {
-                removed |= self.discard(&path);
+                self.discard(&path);
             } else if name != current.database {
                 tracing::warn!(path = %path.display(), current = current.database,
                     "a database that is not the current one is left as it is: it may be the only copy of what it holds");
             }
         }
-        Ok(removed)
+        Ok(())
     }
 }
 
@@ -260,56 +237,22 @@ fn refuse_others(root: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Refuses a directory without a database. RocksDB would make an empty one there, and delete the tables that the empty one does not know.
-pub(crate) fn check_is_whole(database: &Path) -> Result<(), OpenError> {
-    let refusal = |file: &Path, error: &io::Error| match error.kind() {
-        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => OpenError::Damaged(format!("{} is missing", file.display())),
-        io::ErrorKind::PermissionDenied => permissions::refusal(database, file.to_owned()),
-        _ => file_error(file.display(), error),
-    };
-    let current = database.join("CURRENT");
-    let named = fs::read(&current).map_err(|error| refusal(&current, &error))?;
-    let manifest = database.join(String::from_utf8_lossy(&named).trim_end());
-    fs::metadata(&manifest).map(drop).map_err(|error| refusal(&manifest, &error))
-}
-
-/// Whether tables or log files lie in a directory. A database that was never finished has none.
-fn holds_data(database: &Path) -> io::Result<bool> {
-    let files = match fs::read_dir(database) {
-        Ok(files) => files.map(|file| Ok(file?.path())).collect::<io::Result<Vec<_>>>()?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(error) => return Err(error),
-    };
-    Ok(files.iter().any(|file| file.extension().is_some_and(|extension| extension == "sst" || extension == "blob" || extension == "log")))
-}
-
-fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
-    create_private_dir(to)?;
-    for file in fs::read_dir(from)? {
-        let file = file?;
-        let target = to.join(file.file_name());
-        fs::copy(file.path(), &target)?;
-        File::open(&target)?.sync_all()?;
-    }
-    File::open(to)?.sync_all()
-}
-
 /// A data directory that no process uses, looked at without a change to anything.
-pub(crate) struct Look {
+pub(crate) struct DirectoryView {
     pub(crate) identity: String,
     /// The current database; `None` where none was ever opened.
     pub(crate) database: Option<PathBuf>,
-    /// Nobody can take the directory while this is kept.
+    /// Keeps other processes out of the directory.
     pub(crate) _lock: Option<Lock>,
 }
 
-/// The identity of the store in a data directory that no process uses.
-pub(crate) fn identify(root: &Path) -> Result<String, OpenError> {
+/// The identity of the store in a data directory that no process uses. Nothing is changed.
+pub fn identify(root: &Path) -> Result<String, OpenError> {
     look(root).map(|look| look.identity)
 }
 
 /// Looks at a data directory.
-pub(crate) fn look(root: &Path) -> Result<Look, OpenError> {
+pub(crate) fn look(root: &Path) -> Result<DirectoryView, OpenError> {
     let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
     check_permissions(root, Purpose::Read)?;
     let identity = match fs::read_to_string(root.join("IDENTITY")) {
@@ -320,7 +263,7 @@ pub(crate) fn look(root: &Path) -> Result<Look, OpenError> {
     let lock = check_free(root)?;
     let identity = check_identity(root, &identity, None)?;
     let database = current::read(root)?.map(|current| root.join(current.database));
-    Ok(Look { identity, database, _lock: lock })
+    Ok(DirectoryView { identity, database, _lock: lock })
 }
 
 /// Whether the directory exists and holds anything but what an interrupted first start leaves.

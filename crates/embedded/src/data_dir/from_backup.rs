@@ -14,7 +14,7 @@ use kvstore_storage::{
 };
 
 use super::{
-    current::{Current, FIRST},
+    current::{CurrentFile, FIRST},
     data_directory::{self, RESTORING},
     identity, lock,
     unwritten::is_unwritten,
@@ -25,10 +25,11 @@ use crate::{
         small_files::{remove_if_there, write_atomically},
     },
     log::wal::mark::{self, AppliedPosition, HighWaterMark},
+    tables::Tables,
 };
 
 /// A data directory in the making. Unless it is finished, what was put there goes with it.
-pub(crate) struct Restoring {
+pub(crate) struct RestoreTarget {
     root: PathBuf,
     /// It was made for this, so it goes too.
     made: bool,
@@ -36,15 +37,15 @@ pub(crate) struct Restoring {
     _lock: lock::Lock,
 }
 
-impl Restoring {
+impl RestoreTarget {
     /// Takes a directory that is new or empty, or holds a store without a write, or what a restore that was cut short left there.
-    pub(crate) fn begin(root: &Path) -> Result<Self, OpenError> {
+    pub(crate) fn begin<T: Tables>(root: &Path) -> Result<Self, OpenError> {
         let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
         data_directory::check_permissions(root, Purpose::Serve)?;
         if holds_data(root).map_err(unusable)? {
-            // Whoever has it open would have to be stopped first: that is the better advice.
+            // A process that has it open would have to be stopped first: that is the better advice.
             lock::check_free(root)?;
-            if !is_unwritten(root) {
+            if !is_unwritten::<T>(root) {
                 return Err(OpenError::HoldsData(root.to_owned()));
             }
         }
@@ -52,21 +53,21 @@ impl Restoring {
         create_private_dir(root).map_err(unusable)?;
         let lock = lock::lock(root)?;
         // Asked again: a server may have filled it between the two.
-        if holds_data(root).map_err(unusable)? && !is_unwritten(root) {
+        if holds_data(root).map_err(unusable)? && !is_unwritten::<T>(root) {
             return Err(OpenError::HoldsData(root.to_owned()));
         }
         shut_out_others(root);
-        let restoring = Self { root: root.to_owned(), made, finished: false, _lock: lock };
+        let target = Self { root: root.to_owned(), made, finished: false, _lock: lock };
         write_atomically(&root.join(RESTORING), "a restore is under way, or was cut short\n").map_err(unusable)?;
         // A store that is replaced is one until its identity is gone.
         remove_if_there(&root.join("IDENTITY")).map_err(unusable)?;
         reserve::release(root).map_err(unusable)?;
-        let database = restoring.database();
+        let database = target.database();
         if database.exists() {
             fs::remove_dir_all(&database).map_err(unusable)?;
         }
         create_private_dir(&database).map_err(unusable)?;
-        Ok(restoring)
+        Ok(target)
     }
 
     /// Where the files of the database go.
@@ -79,7 +80,7 @@ impl Restoring {
     pub(crate) fn finish(mut self, from: &str, end: AppliedPosition) -> io::Result<String> {
         let (text, id) = identity::new_identity(identity::Owner::Node)?;
         File::open(self.database())?.sync_all()?;
-        Current::first().write(&self.root)?;
+        CurrentFile::first().write(&self.root)?;
         HighWaterMark::begin(&self.root, &id, &self.database(), end)?;
         let text = text + &identity::restored_line(from, end.position.revision);
         write_atomically(&self.root.join("IDENTITY"), &text)?;
@@ -96,7 +97,7 @@ fn holds_data(root: &Path) -> io::Result<bool> {
     Ok(root.join("IDENTITY").exists() || (!root.join(RESTORING).exists() && data_directory::holds_foreign_files(root)?))
 }
 
-impl Drop for Restoring {
+impl Drop for RestoreTarget {
     fn drop(&mut self) {
         if self.finished {
             return;

@@ -15,7 +15,7 @@ const BEGUN_AT: &str = "begun at record ";
 /// The format of the directories of a cluster's nodes: the state is the same, and the log is the cluster's, in `raft/`.
 const CLUSTER_FORMAT: u32 = 3;
 
-/// Who decides what is written to a data directory.
+/// What orders the writes to a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Owner {
     /// The process that has it.
@@ -33,7 +33,7 @@ impl Owner {
     }
 }
 
-/// Checks the format, and gives the id. Who only looks takes either owner's.
+/// Checks the format, and gives the id. Without an `owner`, either format is taken.
 pub(crate) fn check_identity(root: &Path, text: &str, owner: Option<Owner>) -> Result<String, OpenError> {
     let format = text.lines().find_map(|line| line.strip_prefix("kvstore format ")?.trim().parse::<u32>().ok());
     let unusable = |reason: &str| OpenError::Unusable { path: root.to_owned(), reason: reason.to_owned() };

@@ -2,9 +2,11 @@
 
 mod current;
 pub(crate) mod data_directory;
+pub(crate) mod format_1_mark;
 mod from_backup;
 pub(crate) mod identity;
 mod lock;
+pub(crate) mod open_errors;
 mod unwritten;
 
-pub(crate) use self::{data_directory::identify, from_backup::Restoring, identity::new_id};
+pub(crate) use self::{from_backup::RestoreTarget, identity::new_id};

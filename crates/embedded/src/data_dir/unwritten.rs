@@ -12,21 +12,22 @@ use super::{
 };
 use crate::{
     disk::reserve,
+    durable::read_only::ReadOnlyDatabase,
     limits::CHECK_MEMORY_MB,
     log::wal::mark::{self, Marked},
-    rocksdb::read_only::ReadOnly,
+    tables::Tables,
 };
 
 /// What a start makes. Any other file may be the only copy of something.
 const MADE_BY_A_START: [&str; 8] = ["LOCK", "IDENTITY", current::FILE, mark::FILE, reserve::FILE, reserve::INODES, FIRST, RESTORING];
 
 /// Whether a data directory that no server uses holds such a store. Tables, log and mark must all say so: each may have been lost by itself.
-pub(super) fn is_unwritten(root: &Path) -> bool {
+pub(super) fn is_unwritten<T: Tables>(root: &Path) -> bool {
     // What can't be read may hold anything.
-    look(root).unwrap_or(false)
+    look::<T>(root).unwrap_or(false)
 }
 
-fn look(root: &Path) -> Option<bool> {
+fn look<T: Tables>(root: &Path) -> Option<bool> {
     for file in fs::read_dir(root).ok()? {
         let name = file.ok()?.file_name();
         if !MADE_BY_A_START.iter().any(|known| name == *known) {
@@ -36,7 +37,7 @@ fn look(root: &Path) -> Option<bool> {
     let store = check_identity(root, &fs::read_to_string(root.join("IDENTITY")).ok()?, Some(Owner::Node)).ok()?;
     let database = root.join(current::read(root).ok()??.database);
     let marked = Marked::read(root, &store, &database).ok()?;
-    let opened = ReadOnly::open(&database, &store, CHECK_MEMORY_MB).ok()?;
+    let opened = ReadOnlyDatabase::<T>::open(&database, &store, CHECK_MEMORY_MB).ok()?;
     let reached = opened.reached().ok()?;
     // Every entry that is stored moves the revision, and nothing moves it back.
     let is_whole = opened.log.damage().is_none() && marked.missing(reached).is_none();

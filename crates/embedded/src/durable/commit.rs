@@ -4,42 +4,51 @@ use kvstore_storage::{EngineError, Position};
 use kvstore_types::{Header, IdempotencyKey, IdempotencyRecord, Key, Revision, Timestamp, Value};
 use parking_lot::MutexGuard;
 
-use super::{database::Database, write_back::WhenFull};
+use super::database::Database;
 use crate::{
-    commit::{evaluate_group::carried, recent_changes::RecentChanges},
+    commit::recent_changes::RecentChanges,
     engine::ReadTier,
     log::{
-        commit_record::{After, CommitRecord, KeyChange},
+        commit_record::{After, CommitRecord, KeyChange, Stored, is_out_of_line},
         wal::RecordId,
     },
-    rocksdb::layout::Tip,
     state::State,
+    tables::{Tables, layout::Tip},
 };
 
-impl Database {
+impl<T: Tables> Database<T> {
     /// Leaves out revisions: those that were given by writes that are not here, up to `lost` and perhaps after it, must not be given again
     /// for others.
     pub(crate) fn skip_revisions(&self, lost: Position, revisions: u64) -> Result<(), EngineError> {
         let before = self.position();
         let revision = Revision(before.revision.max(lost.revision).0.saturating_add(revisions));
         let position = Position { revision, stamp: before.stamp.max(lost.stamp) };
-        self.commit(CommitRecord { position, request_bytes: self.request_bytes(), ..CommitRecord::default() })
+        self.commit(CommitRecord { position, ..self.empty_record() })
     }
 
     /// Sets the last stamp, also back.
     pub(crate) fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> {
         let position = Position { stamp, ..self.position() };
-        self.commit(CommitRecord { position, request_bytes: self.request_bytes(), meta: carried(meta), ..CommitRecord::default() })
+        let meta = meta.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec())).collect();
+        self.commit(CommitRecord { position, meta, ..self.empty_record() })
+    }
+
+    /// Deletes the access document, if there is one: the tokens of a store do not open a store that was restored from its backup.
+    pub(crate) fn forget_access(&self) -> Result<(), EngineError> {
+        let key = Key::of_access_document();
+        let Some(header) = self.stored_header(&key, ReadTier::Disk)? else { return Ok(()) };
+        let before = Stored { revision: header.revision, expires_at: header.expires_at, is_out_of_line: is_out_of_line(header.value_len) };
+        let mut record = self.empty_record();
+        record.position.revision = record.position.revision.next();
+        record.keys.push(KeyChange { key, before: Some(before), after: After::Deleted(record.position.revision) });
+        self.commit(record)
     }
 
     /// Has a record made durable and applied. The caller has the only right to write.
     pub(crate) fn commit(&self, record: CommitRecord) -> Result<(), EngineError> {
         // What is in the log will be applied, at the latest by the next start. So it is asked before whether it can be.
-        let healthy = match (self.damage.found(), self.full_disk.refusal()) {
-            (Some(what), _) => Err(EngineError::Damaged(what.to_owned())),
-            (None, Some(_)) => self.check_health(),
-            (None, None) => Ok(()),
-        };
+        let is_in_doubt = self.tables.damage().is_some() || self.full_disk.refusal().is_some();
+        let healthy = if is_in_doubt { self.check_health() } else { Ok(()) };
         let committed = healthy.and_then(|()| self.log.commit(record, self));
         if let Err(EngineError::NoSpace(reason)) = &committed {
             self.full_disk.refuse(reason);
@@ -62,7 +71,7 @@ impl Database {
         drop(dirty);
         self.note_changes(record);
         // Before the keys are seen: a page that is read after one of them must have the others.
-        self.publish(tip);
+        self.publish(tip, record);
     }
 
     fn note_changes(&self, record: &CommitRecord) {
@@ -80,7 +89,7 @@ impl Database {
     }
 }
 
-impl State for Database {
+impl<T: Tables> State for Database<T> {
     fn generation(&self) -> u64 {
         self.number
     }
@@ -112,7 +121,7 @@ impl State for Database {
     fn apply(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
         self.full_disk.accept();
         self.apply_logged(id, record);
-        if self.expects_pages() && self.write_back(WhenFull::Wait).is_ok() {
+        if self.expects_pages() && self.try_write_back() {
             return Ok(());
         }
         // What could not be written is served from memory, as long as there is room.

@@ -1,13 +1,13 @@
-//! `Database`: one opened database with its log, its cache, its position and what changed in it lately. `replace` swaps all of it at once.
+//! `Database`: one set of open tables with its log, its cache, its position and what changed in it lately. Installing a snapshot swaps all
+//! of it at once.
 //!
-//! RocksDB keeps the state without a log of its own. All column families are flushed together, so what is in tables is always the state after
-//! some record of ours; the later ones are replayed at a start.
+//! The flushed tables are always the state after some record of the log; the later ones are replayed at a start.
 
 use std::{
     path::PathBuf,
     sync::{
-        Arc, OnceLock,
-        atomic::{AtomicI64, AtomicU64, Ordering},
+        Arc,
+        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -15,32 +15,31 @@ use std::{
 use bytes::Bytes;
 use kvstore_storage::{EngineError, Position};
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{ColumnFamily, DB, FlushOptions, ReadOptions, ReadTier, WriteBatch};
 
 use crate::{
     commit::recent_changes::RecentChanges,
-    config::ChangesKept,
+    config::{ChangesKept, EmbeddedConfig},
     data_dir::data_directory::DataDirectory,
     disk::{full_disk::FullDisk, reserve},
     log::{
         CommitLog,
+        commit_record::{CommitRecord, RequestChange},
         wal::{RecordId, mark::AppliedPosition},
     },
-    rocksdb::{
-        backpressure::CompactionDebt,
-        damage::Damage,
-        errors::{read_error, write_error},
-        layout::{FAMILIES, META, META_PREFIX, POSITION, Tip, VALUES},
-        options::{Shared, unlogged},
+    tables::{
+        ReadMode, Table, Tables,
+        layout::{POSITION, Tip, meta_key},
     },
-    write_back::{dirty::DirtyQueue, entry_cache::EntryCache, signal::Signal},
+    write_back::{
+        entry_cache::EntryCache,
+        signal::Signal,
+        write_set::{DirtyQueue, WriteSet},
+    },
 };
 
 /// The folder of the log within that of its database.
 pub(crate) const LOG: &str = "wal";
-/// The size of all files of large values.
-pub(crate) const BLOB_BYTES: &str = "rocksdb.total-blob-file-size";
-/// Of what waits to be written to RocksDB.
+/// Of what waits to be written to the tables.
 const DIRTY_BYTES_MAX: usize = 16 << 20;
 /// After so many bytes of log it is looked at which of it is needed still.
 const LOOK_EVERY_BYTES: u64 = 16 << 20;
@@ -48,15 +47,24 @@ const LOOK_EVERY_BYTES: u64 = 16 << 20;
 /// Counts generations, so that what was read from one is not taken for another's.
 static OPENED: AtomicU64 = AtomicU64::new(0);
 
-pub(crate) struct Database {
+/// What outlasts the swap of one database for another.
+pub(crate) struct EngineContext {
+    pub(crate) directory: DataDirectory,
+    pub(crate) config: EmbeddedConfig,
+    pub(crate) full_disk: Arc<FullDisk>,
+    /// Wakes the write-back thread.
+    pub(crate) signal: Arc<Signal>,
+}
+
+pub(crate) struct Database<T> {
     pub(crate) number: u64,
-    pub(crate) db: DB,
+    pub(crate) tables: T,
     pub(crate) log: Arc<dyn CommitLog>,
     /// The data directory.
     root: PathBuf,
     changes_kept: ChangesKept,
     pub(crate) cache: EntryCache,
-    /// The last record that RocksDB has.
+    /// The last record that the tables have.
     pub(crate) written: Arc<AtomicU64>,
     pub(crate) dirty: Mutex<DirtyQueue>,
     /// Held while what waits is written.
@@ -70,40 +78,42 @@ pub(crate) struct Database {
     tip: RwLock<Tip>,
     /// The stamp up to which idempotency records were forgotten since this was opened.
     pub(crate) forgotten: AtomicI64,
-    pub(crate) damage: Damage,
     pub(crate) full_disk: Arc<FullDisk>,
-    pub(crate) compaction_debt: CompactionDebt,
     /// How much had been written to the log when it was last looked at.
     looked_at: AtomicU64,
-    /// Set once another generation took its place: where its files lie.
-    obsolete: OnceLock<PathBuf>,
+    /// Last: the tables are closed before their files go.
+    folder: Folder,
 }
 
-impl Database {
-    /// What was opened, with a log that goes on where the state and the records after it end.
-    pub(crate) fn new(db: DB, tip: Tip, log: Arc<dyn CommitLog>, damage: Damage, directory: &DataDirectory, shared: &Shared) -> Self {
+/// The folder of a database, which is removed with this once it is obsolete.
+struct Folder {
+    path: PathBuf,
+    is_obsolete: AtomicBool,
+}
+
+impl<T: Tables> Database<T> {
+    /// `tip` is that of the tables; the log goes on where they and the records after them end.
+    pub(crate) fn new(tables: T, path: PathBuf, tip: Tip, log: Arc<dyn CommitLog>, context: &EngineContext) -> Self {
         let written = Arc::new(AtomicU64::new(tip.record.number));
         Self {
             number: OPENED.fetch_add(1, Ordering::Relaxed),
-            db,
+            tables,
             log,
-            root: directory.root().to_owned(),
-            changes_kept: shared.changes_kept,
-            cache: EntryCache::new(shared.plan.entry_cache, Arc::clone(&written)),
+            root: context.directory.root().to_owned(),
+            changes_kept: context.config.changes_kept,
+            cache: EntryCache::new(context.config.memory.entry_cache, Arc::clone(&written)),
             written,
             dirty: Mutex::default(),
             writing_back: Mutex::default(),
-            signal: Arc::clone(&shared.signal),
+            signal: Arc::clone(&context.signal),
             page_at: Mutex::default(),
-            dirty_bytes_max: usize::try_from(shared.plan.entry_cache / 4).unwrap_or(usize::MAX).min(DIRTY_BYTES_MAX),
+            dirty_bytes_max: usize::try_from(context.config.memory.entry_cache / 4).unwrap_or(usize::MAX).min(DIRTY_BYTES_MAX),
             recent: Mutex::new(RecentChanges::new()),
             tip: RwLock::new(tip),
             forgotten: AtomicI64::new(0),
-            damage,
-            full_disk: Arc::clone(&shared.full_disk),
-            compaction_debt: CompactionDebt::default(),
+            full_disk: Arc::clone(&context.full_disk),
             looked_at: AtomicU64::new(0),
-            obsolete: OnceLock::new(),
+            folder: Folder { path, is_obsolete: AtomicBool::new(false) },
         }
     }
 
@@ -116,7 +126,6 @@ impl Database {
         self.tip.read().request_bytes
     }
 
-    /// Where it stands.
     pub(crate) fn tip(&self) -> Tip {
         *self.tip.read()
     }
@@ -127,30 +136,32 @@ impl Database {
         AppliedPosition { record: tip.record.number, position: tip.position }
     }
 
-    /// The write that the position comes from must be readable already.
-    pub(crate) fn publish(&self, tip: Tip) {
+    /// A record that changes nothing where it is applied next.
+    pub(crate) fn empty_record(&self) -> CommitRecord {
+        let Tip { position, request_bytes, .. } = self.tip();
+        CommitRecord { position, request_bytes, ..CommitRecord::default() }
+    }
+
+    /// Moves on to the tip after a record, which must be readable already.
+    pub(crate) fn publish(&self, tip: Tip, record: &CommitRecord) {
         let before = std::mem::replace(&mut *self.tip.write(), tip);
         if tip.position.stamp < before.position.stamp {
             // Time was set back: idempotency records that come now have their places before those that were forgotten.
             self.forgotten.store(0, Ordering::Relaxed);
+        } else if let Some(RequestChange::Forgotten { stamp, .. }) = record.requests.last() {
+            self.forgotten.store(stamp.as_micros(), Ordering::Relaxed);
         }
     }
 
-    /// Writes to RocksDB alone.
-    pub(crate) fn put(&self, batch: WriteBatch) -> Result<(), EngineError> {
-        self.compaction_debt.add(batch.size_in_bytes() as u64);
-        self.db.write_opt(batch, &unlogged()).map_err(|error| self.damage.write_error(&error))
-    }
-
-    /// Finds out whether background work has failed: RocksDB tells it only to who writes. The caller has the only right to write.
+    /// Finds out whether background work has failed, which only a write shows. The caller has the only right to write.
     pub(crate) fn check_health(&self) -> Result<(), EngineError> {
-        match self.damage.found() {
+        match self.tables.damage() {
             Some(what) => Err(EngineError::Damaged(what.to_owned())),
-            None => self.put(WriteBatch::default()),
+            None => self.tables.write(&WriteSet::default()),
         }
     }
 
-    /// Deletes log files that nobody needs, from time to time.
+    /// Deletes obsolete log files, from time to time.
     pub(crate) fn bound_log(&self) {
         let written = self.log.figures().written_bytes();
         if written < self.looked_at.load(Ordering::Relaxed) + LOOK_EVERY_BYTES {
@@ -170,7 +181,7 @@ impl Database {
         self.log.purge(flushed, &self.changes_kept, missing_bytes)
     }
 
-    /// Whether RocksDB refuses writes though the disk has had room for long.
+    /// Whether the tables refuse writes though the disk has had room for long.
     pub(crate) fn is_stuck(&self) -> bool {
         self.full_disk.find_stuck(|| reserve::has_room(&self.root) && self.can_be_opened())
     }
@@ -182,18 +193,18 @@ impl Database {
             Err(error) => error.kind() == std::io::ErrorKind::NotFound,
             Ok(_) => true,
         };
-        std::fs::read_dir(self.db.path()).is_ok_and(|files| files.flatten().all(is_open))
+        std::fs::read_dir(&self.folder.path).is_ok_and(|files| files.flatten().all(is_open))
     }
 
-    /// Notes why RocksDB takes no writes.
+    /// Notes why the tables take no writes.
     ///
     /// # Errors
-    /// It never will, until it is opened again.
+    /// They never will, until they are opened again.
     pub(crate) fn refuse(&self, error: &EngineError) -> Result<(), EngineError> {
         let EngineError::NoSpace(reason) = error else { return Ok(()) };
         self.full_disk.refuse(reason);
         if self.is_stuck() {
-            return Err(EngineError::Write(format!("tables could not be written ({reason}), and RocksDB has to be opened again")));
+            return Err(EngineError::Write(format!("tables could not be written ({reason}), and have to be opened again")));
         }
         Ok(())
     }
@@ -206,75 +217,52 @@ impl Database {
         }
     }
 
-    /// Gives back the room that was kept for a full disk.
-    pub(crate) fn release_reserve(&self) {
+    /// Makes room on a full disk: the reserve goes, and log that is kept for listeners alone.
+    pub(crate) fn make_room(&self) {
         if let Err(error) = reserve::release(&self.root) {
             tracing::warn!(%error, "the room that was kept for a full disk can't be given back");
         }
+        self.purge_log(reserve::RUNNING_BYTES);
     }
 
-    /// A column family by its name. All of them are there since opening.
-    pub(crate) fn family(&self, name: &'static str) -> Result<&ColumnFamily, EngineError> {
-        family(&self.db, name)
-    }
-
-    pub(crate) fn meta(&self, key: &str) -> Result<Option<Bytes>, EngineError> {
-        if let Some(carried) = self.dirty.lock().meta(key) {
-            return Ok(Some(Bytes::copy_from_slice(carried)));
+    pub(crate) fn meta(&self, name: &str) -> Result<Option<Bytes>, EngineError> {
+        if let Some(value) = self.dirty.lock().meta(name) {
+            return Ok(Some(Bytes::copy_from_slice(value)));
         }
-        let stored = self.db.get_cf(self.family(META)?, [META_PREFIX, key].concat()).map_err(read_error)?;
-        Ok(stored.map(Bytes::from))
+        stored_meta(&self.tables, name)
     }
 
-    /// The last record that is in tables.
+    /// The last record that the flushed tables have.
     pub(crate) fn persisted(&self) -> Result<RecordId, EngineError> {
-        let mut options = ReadOptions::default();
-        options.set_read_tier(ReadTier::Persisted);
-        Ok(stored_tip(&self.db, &options)?.record)
-    }
-
-    /// Bytes of table files and of the log, about.
-    pub(crate) fn used_bytes(&self) -> u64 {
-        let tables: u64 = FAMILIES.into_iter().map(|name| property(&self.db, name, "rocksdb.total-sst-files-size")).sum();
-        tables + property(&self.db, VALUES, BLOB_BYTES) + self.log.figures().bytes()
+        Ok(decode_tip(self.tables.get_flushed(Table::Meta, POSITION)?.as_deref())?.record)
     }
 
     /// Has the files removed when the last reader lets go of this generation.
-    pub(crate) fn remove_when_dropped(&self, path: PathBuf) {
-        // It becomes obsolete once.
-        let _ = self.obsolete.set(path);
+    pub(crate) fn remove_when_dropped(&self) {
+        self.folder.is_obsolete.store(true, Ordering::Relaxed);
     }
 }
 
-impl Drop for Database {
+impl Drop for Folder {
     fn drop(&mut self) {
-        let Some(path) = self.obsolete.get() else { return };
-        self.db.cancel_all_background_work(true);
-        if let Err(error) = std::fs::remove_dir_all(path) {
-            tracing::warn!(path = %path.display(), %error, "a replaced database could not be removed; the next start will");
+        if *self.is_obsolete.get_mut()
+            && let Err(error) = std::fs::remove_dir_all(&self.path)
+        {
+            tracing::warn!(path = %self.path.display(), %error, "a replaced database could not be removed; the next start will");
         }
     }
 }
 
-pub(crate) fn family<'a>(db: &'a DB, name: &'static str) -> Result<&'a ColumnFamily, EngineError> {
-    db.cf_handle(name).ok_or_else(|| EngineError::Damaged(format!("the column family {name} is missing")))
+/// The tip as of the last write to the tables.
+pub(crate) fn stored_tip(tables: &impl Tables) -> Result<Tip, EngineError> {
+    decode_tip(tables.get(Table::Meta, POSITION, None, ReadMode::Cached)?.as_deref())
 }
 
-/// Where a state stands, as it is stored.
-pub(crate) fn stored_tip(db: &DB, options: &ReadOptions) -> Result<Tip, EngineError> {
-    let stored = db.get_cf_opt(family(db, META)?, POSITION, options).map_err(read_error)?;
-    Ok(stored.map(|bytes| Tip::decode(&bytes)).transpose()?.unwrap_or_default())
+pub(crate) fn stored_meta(tables: &impl Tables, name: &str) -> Result<Option<Bytes>, EngineError> {
+    Ok(tables.get(Table::Meta, &meta_key(name), None, ReadMode::Cached)?.as_deref().map(Bytes::copy_from_slice))
 }
 
-/// All families at once: tables that hold a part of a write would never be whole again.
-pub(crate) fn flush(db: &DB, waits: bool) -> Result<(), EngineError> {
-    let families = FAMILIES.map(|name| family(db, name)).into_iter().collect::<Result<Vec<_>, _>>()?;
-    let mut options = FlushOptions::default();
-    options.set_wait(waits);
-    db.flush_cfs_opt(&families.iter().collect::<Vec<_>>(), &options).map_err(write_error)
-}
-
-/// A number that RocksDB tells of a column family.
-pub(crate) fn property(db: &DB, family: &str, name: &str) -> u64 {
-    db.cf_handle(family).and_then(|family| db.property_int_value_cf(family, name).ok()?).unwrap_or_default()
+/// Tables that were never written have no tip.
+pub(crate) fn decode_tip(stored: Option<&[u8]>) -> Result<Tip, EngineError> {
+    Ok(stored.map(Tip::decode).transpose()?.unwrap_or_default())
 }

@@ -1,32 +1,28 @@
-//! Everything into tables: before a stop, and for a copy.
+//! Flushing all that was applied: before a stop, and for a checkpoint.
 
 use std::path::Path;
 
 use kvstore_storage::EngineError;
-use rocksdb::checkpoint::Checkpoint;
 
-use super::{
-    database::{Database, flush},
-    write_back::WhenFull,
-};
-use crate::rocksdb::errors::write_error;
+use super::{database::Database, write_back::WhenFull};
+use crate::tables::Tables;
 
-/// After so many flushes a copy is given up: the last write is still not in tables.
+/// After so many flushes a checkpoint is given up: the last write is still not durable in the tables.
 const FLUSHES_MAX: u32 = 10;
 
-impl Database {
-    /// Puts everything into tables, so that the next start has nothing to replay. Without room on the disk, or with damage, it will have.
+impl<T: Tables> Database<T> {
+    /// Leaves the next start nothing to replay, unless the disk is full or the tables are damaged.
     pub(crate) fn flush(&self) -> Result<(), EngineError> {
-        if self.damage.found().is_some() {
+        if self.tables.damage().is_some() {
             return Ok(());
         }
-        match self.write_back(WhenFull::Fail).and_then(|()| flush(&self.db, true)) {
+        match self.write_back(WhenFull::Fail).and_then(|()| self.tables.flush(true)) {
             Err(EngineError::NoSpace(_)) => Ok(()),
             flushed => flushed,
         }
     }
 
-    /// RocksDB flushes by itself before it links the tables, and has left out the last write where another flush was under way.
+    /// One flush is not always enough: RocksDB's leaves out the last write where another flush was under way.
     pub(crate) fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
         let applied = self.tip().record;
         self.write_back(WhenFull::Wait)?;
@@ -35,9 +31,9 @@ impl Database {
             if flushes == FLUSHES_MAX {
                 return Err(EngineError::Write("the last writes could not be put into tables".into()));
             }
-            flush(&self.db, true)?;
+            self.tables.flush(true)?;
             flushes += 1;
         }
-        Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(dir)).map_err(write_error)
+        self.tables.checkpoint(dir)
     }
 }

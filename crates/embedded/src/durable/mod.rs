@@ -1,15 +1,16 @@
-//! The embedded engine on RocksDB.
+//! `DurableEngine`: the [`Engine`] that is served, over any [`Tables`]. A write is evaluated, logged, put into the entry cache, and written
+//! back to the tables later.
 //!
-//! It orders nothing: whoever calls `apply` does that. What it serves from is one `Database`, swapped as a whole by `replace`.
+//! It orders nothing: the committer does. It must not know which engine keeps the tables.
 
 mod commit;
 pub(crate) mod database;
 mod delete_expired;
 mod flush;
-mod forget_access;
 mod idempotency;
 mod read;
-pub(crate) mod recover;
+pub(crate) mod read_only;
+mod recover;
 mod replica;
 mod start;
 #[cfg(test)]
@@ -23,30 +24,25 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use kvstore_storage::{Budget, EngineError, Held, OpenError, Position, Shortage};
+use kvstore_storage::{EngineError, Held, OpenError, Position, Shortage};
 use kvstore_types::{Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp, WriteBatch};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::{
-    database::{Database, flush},
-    recover::{Expected, Opened},
+    database::{Database, EngineContext, stored_tip},
+    write_back::WriteBack,
 };
 use crate::{
     commit::{
-        evaluate_group::{Evaluated, evaluate_group},
+        evaluate_group::{GroupEvaluation, evaluate_group},
         restore::restore,
     },
     config::EmbeddedConfig,
-    data_dir::{data_directory::DataDirectory, identity::Owner},
-    disk::{file_system::keeps_preallocated, free_space::Space, reserve},
-    durable::write_back::WriteBack,
-    engine::{Disk, Engine, EngineStats, PrefetchedHeaders, Proposal, ReadTier, Reclaimable, Reclaimed, WriteAvailability},
+    data_dir::{data_directory::DataDirectory, identity::Owner, open_errors::start_error},
+    disk::{free_space::Space, reserve},
+    engine::{Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts, WriteAvailability},
     log::{CommitLog, change_feed::ChangeFeed, wal::RecordId},
-    rocksdb::{
-        backpressure,
-        options::{Shared, TableFiles},
-        stats,
-    },
+    tables::Tables,
 };
 
 /// A cluster's data directory whose log is to be opened.
@@ -62,107 +58,80 @@ pub(crate) struct LogOf<'a> {
 /// Opens a log.
 pub(crate) type OpenLog<'a> = dyn FnMut(LogOf<'_>) -> Result<Arc<dyn CommitLog>, OpenError> + 'a;
 
-/// The engine.
-pub(crate) struct RocksEngine {
+/// Makes a database of the tables that a start has opened.
+type Start<'a, T> = dyn FnMut(T, &EngineContext) -> Result<Database<T>, OpenError> + 'a;
+
+pub(crate) struct DurableEngine<T: Tables> {
     // First: it ends before the data directory can be opened again.
     _write_back: WriteBack,
-    pub(crate) database: Arc<ArcSwap<Database>>,
-    /// Held by `apply`, `reclaim`, `restore` and `replace`: contents are not swapped under a write.
+    pub(crate) database: Arc<ArcSwap<Database<T>>>,
+    /// Held by each call that writes.
     writing: Mutex<()>,
-    directory: DataDirectory,
-    shared: Shared,
+    context: EngineContext,
     space: Space,
-    budget: Budget,
 }
 
-impl RocksEngine {
+impl<T: Tables> DurableEngine<T> {
     /// Opens the data directory, or makes it. Damage in the log's tail is cut and logged, any other damage refused.
     pub(crate) fn open(config: &EmbeddedConfig) -> Result<Self, OpenError> {
-        Self::open_as(config, Owner::Node, &mut start::open)
+        Self::open_as(config, Owner::Node, &mut start::start)
     }
 
-    /// Opens the data directory of a node of a cluster, or makes it. `log` is given the directory's path, its identity, and the last record that
-    /// the state has.
+    /// Opens the data directory of a node of a cluster, or makes it. Its log is opened by `log`.
     pub(crate) fn open_member(config: &EmbeddedConfig, log: &mut OpenLog<'_>) -> Result<Self, OpenError> {
-        Self::open_as(config, Owner::Cluster, &mut |directory, shared| {
-            let of_record = |record| {
-                let (begins, applied) = (directory.begins_with(record), directory.as_entry(record));
-                log(LogOf { root: directory.root(), identity: directory.identity(), applied, begins })
-            };
-            let database = recover::open_tables(&directory.current(), directory, shared, of_record)?;
+        Self::open_as(config, Owner::Cluster, &mut |tables, context| {
+            let (directory, tip) = (&context.directory, stored_tip(&tables).map_err(start_error)?);
+            let (begins, applied) = (directory.begins_with(tip.record), directory.as_entry(tip.record));
+            let log = log(LogOf { root: directory.root(), identity: directory.identity(), applied, begins })?;
             directory.opened().map_err(|error| OpenError::Unusable { path: config.data_dir.clone(), reason: error.to_string() })?;
-            Ok(database)
+            Ok(Database::new(tables, directory.current(), tip, log, context))
         })
     }
 
-    fn open_as(
-        config: &EmbeddedConfig,
-        owner: Owner,
-        open: &mut dyn FnMut(&DataDirectory, &Shared) -> Result<Database, OpenError>,
-    ) -> Result<Self, OpenError> {
+    fn open_as(config: &EmbeddedConfig, owner: Owner, start: &mut Start<'_, T>) -> Result<Self, OpenError> {
         let directory = DataDirectory::open(&config.data_dir, owner)?;
-        let files = TableFiles { are_direct: directory.takes_direct_writes(), keep_preallocated: keeps_preallocated(&config.data_dir) };
-        if !files.are_direct {
-            tracing::warn!("the file system takes no direct writes (O_DIRECT): writes wait longer while tables are compacted");
-        }
+        let context = EngineContext { directory, config: config.clone(), full_disk: Arc::default(), signal: Arc::default() };
         let unusable = |error: std::io::Error| OpenError::Unusable { path: config.data_dir.clone(), reason: error.to_string() };
         reserve::release_if_full(&config.data_dir).map_err(unusable)?;
-        let shared = Shared::new(config.memory, files, config.budget.clone(), config.changes_kept)
-            .map_err(|error| OpenError::Other(error.to_string()))?;
-        let database = match open(&directory, &shared) {
+        let mut open = || start(T::open(&context.directory.current(), &context.directory, config, None)?, &context);
+        let database = match open() {
             Err(OpenError::Full(reason)) if reserve::release(&config.data_dir).map_err(unusable)? => {
                 tracing::warn!(reason, "the disk is full: the room that was kept for this start is used. Free some space");
-                open(&directory, &shared)?
+                open()?
             }
             opened => opened?,
         };
         reserve::keep(&config.data_dir, reserve::START_BYTES);
         let space = Space::new(config.data_dir.clone(), config.free_space_floor_bytes);
         let database = Arc::new(ArcSwap::from_pointee(database));
-        Ok(Self {
-            _write_back: WriteBack::start(&database, &shared.signal).map_err(unusable)?,
-            database,
-            writing: Mutex::new(()),
-            directory,
-            shared,
-            space,
-            budget: config.budget.clone(),
-        })
+        let write_back = WriteBack::start(&database, &context.signal).map_err(unusable)?;
+        Ok(Self { _write_back: write_back, database, writing: Mutex::new(()), context, space })
     }
 
-    /// Waits for room in the write buffers, then takes the writer's lock.
+    /// Takes the writer's lock, and waits while the tables apply backpressure.
     fn lock_writer(&self) -> MutexGuard<'_, ()> {
         let writer = self.writing.lock();
-        let database = self.database.load();
-        if database.damage.found().is_none() {
-            backpressure::wait_for_room(&self.shared.write_buffers, &database.db);
-            database.compaction_debt.wait(&database.db);
-        }
+        self.database.load().tables.wait_for_room();
         writer
     }
 }
 
-impl Drop for RocksEngine {
+impl<T: Tables> Drop for DurableEngine<T> {
     fn drop(&mut self) {
         // The thread that writes back may wait for room on the disk, and is waited for.
-        self.shared.full_disk.stop();
+        self.context.full_disk.stop();
     }
 }
 
-impl Engine for RocksEngine {
+impl<T: Tables> Engine for DurableEngine<T> {
     fn name(&self) -> &'static str {
         "embedded"
     }
 
-    fn apply(
-        &self,
-        group: &[Proposal],
-        proposed: Timestamp,
-        meta: &[(&str, &[u8])],
-    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+    fn apply(&self, group: &[Proposal], proposed: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let _writer = self.lock_writer();
         let database = self.database.load();
-        let Evaluated { outcomes, mut record, decided_at } = evaluate_group(&**database, group, proposed, meta);
+        let GroupEvaluation { outcomes, mut record, decided_at } = evaluate_group(&**database, group, proposed);
         let keeps_refusals = database.log.keeps_refusals();
         if keeps_refusals {
             record.position.stamp = record.position.stamp.max(decided_at);
@@ -173,29 +142,23 @@ impl Engine for RocksEngine {
         Ok(outcomes)
     }
 
-    fn reclaim(
-        &self,
-        due: &[Reclaimable],
-        certain: Timestamp,
-        proposed: Timestamp,
-        meta: &[(&str, &[u8])],
-    ) -> Result<Reclaimed, EngineError> {
+    fn reclaim(&self, due: &[ExpiredEntry], certain: Timestamp, proposed: Timestamp) -> Result<ReclaimCounts, EngineError> {
         let _writer = self.lock_writer();
-        delete_expired::reclaim(&self.database.load(), due, certain, proposed, meta)
+        self.database.load().reclaim(due, certain, proposed)
     }
 
-    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp, meta: &[(&str, &[u8])]) -> Result<RestoreOutcome, EngineError> {
+    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp) -> Result<RestoreOutcome, EngineError> {
         let _writer = self.lock_writer();
         let database = self.database.load();
-        let (outcome, record) = restore(&**database, batch, proposed, meta)?;
+        let (outcome, record) = restore(&**database, batch, proposed)?;
         if database.log.keeps_refusals() || !record.is_empty() {
             database.commit(record)?;
         }
         Ok(outcome)
     }
 
-    fn due(&self, after: Option<&Reclaimable>, now: Timestamp, limit: usize) -> Result<Vec<Reclaimable>, EngineError> {
-        delete_expired::due(&self.database.load(), after, now, limit)
+    fn due(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError> {
+        self.database.load().due(after, now, limit)
     }
 
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> {
@@ -204,19 +167,19 @@ impl Engine for RocksEngine {
     }
 
     fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError> {
-        self.database.load().get(key, projection, now, tier, &self.budget)
+        self.database.load().get(key, projection, now, tier, &self.context.config.budget)
     }
 
     fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError> {
-        self.database.load().prefetch(batch, tier, &self.budget)
+        self.database.load().prefetch(batch, tier, &self.context.config.budget)
     }
 
     fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
-        self.database.load().get_many(keys, now, &self.budget)
+        self.database.load().get_many(keys, now, &self.context.config.budget)
     }
 
     fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier) -> Result<Held<Page>, EngineError> {
-        self.database.load().read_range(scan, now, tier, &self.budget)
+        self.database.load().read_range(scan, now, tier, &self.context.config.budget)
     }
 
     fn change_feed(&self) -> Option<Arc<ChangeFeed>> {
@@ -240,42 +203,25 @@ impl Engine for RocksEngine {
     }
 
     fn checkpoints(&self) -> Option<PathBuf> {
-        Some(self.directory.checkpoints())
+        Some(self.context.directory.checkpoints())
     }
 
     fn identity(&self) -> Option<String> {
-        Some(self.directory.identity().to_owned())
-    }
-
-    fn replace(&self, dir: &Path) -> Result<(), EngineError> {
-        let _turn = self.writing.lock();
-        let next = self.directory.adopt(dir).map_err(|error| EngineError::Write(error.to_string()))?;
-        let Opened { database, log, .. } = recover::open(&next, &self.directory, &self.shared, &Expected::All(None)).map_err(|error| {
-            self.directory.discard(&next);
-            EngineError::Damaged(error.to_string())
-        })?;
-        let before = self.directory.current();
-        self.directory.switch_to(&next).map_err(|error| EngineError::Write(error.to_string()))?;
-        start::begin_mark(&self.directory, &database, &log);
-        let old = self.database.swap(Arc::new(database));
-        old.log.change_feed().close();
-        // Readers may still hold the old contents: the last of them removes the files.
-        old.remove_when_dropped(before);
-        Ok(())
+        Some(self.context.directory.identity().to_owned())
     }
 
     fn room(&self) -> WriteAvailability {
-        if self.database.load().damage.found().is_some() {
+        if self.database.load().tables.damage().is_some() {
             return WriteAvailability::Damaged;
         }
-        match self.shared.full_disk.blocks() {
+        match self.context.full_disk.blocks() {
             Some(reason) => WriteAvailability::Full(Shortage::Refused(reason)),
             None => self.space.room(),
         }
     }
 
     fn refusal(&self) -> Option<Shortage> {
-        self.shared.full_disk.refusal().map(Shortage::Refused)
+        self.context.full_disk.refusal().map(Shortage::Refused)
     }
 
     fn look_after_disk(&self) -> Result<(), EngineError> {
@@ -283,7 +229,7 @@ impl Engine for RocksEngine {
         let Some(turn) = self.writing.try_lock() else { return Ok(()) };
         let database = self.database.load();
         // A quota has no number that could be asked for.
-        let is_refusing = self.shared.full_disk.refusal().is_some();
+        let is_refusing = self.context.full_disk.refusal().is_some();
         let missing_bytes = if is_refusing { reserve::RUNNING_BYTES } else { self.space.missing_bytes() };
         let has_later = missing_bytes > 0 && database.purge_log(missing_bytes);
         if let Err(error) = database.check_health() {
@@ -292,29 +238,43 @@ impl Engine for RocksEngine {
         database.accept_if_there_is_room();
         if has_later {
             drop(turn);
-            // So that more of the log can go. One that fails is told to the next write.
-            let _ = flush(&database.db, false);
+            // So that more of the log can go. A failure shows at the next write.
+            let _ = database.tables.flush(false);
         }
         Ok(())
     }
 
     fn is_stuck(&self) -> bool {
-        self.shared.full_disk.is_stuck()
+        self.context.full_disk.is_stuck()
     }
 
     fn stop_waiting(&self) {
-        self.shared.full_disk.stop();
+        self.context.full_disk.stop();
     }
 
     fn damage(&self) -> Option<String> {
-        self.database.load().damage.found().map(str::to_owned)
+        self.database.load().tables.damage().map(str::to_owned)
     }
 
     fn disk(&self) -> Option<Disk> {
-        Some(Disk { free_bytes: self.space.free_bytes(), used_bytes: self.database.load().used_bytes() })
+        let database = self.database.load();
+        Some(Disk { free_bytes: self.space.free_bytes(), used_bytes: database.tables.used_bytes() + database.log.figures().bytes() })
     }
 
+    #[expect(clippy::cast_precision_loss, reason = "gauges are floating point; bytes below 2^53 are exact")]
     fn stats(&self) -> EngineStats {
-        stats::collect(&self.database.load(), &self.shared, &self.space)
+        let database = self.database.load();
+        let (mut stats, log) = (database.tables.stats(), database.log.figures());
+        stats.extend([
+            ("engine_wal_size_bytes", log.bytes() as f64),
+            ("engine_wal_bytes_total", log.written_bytes() as f64),
+            ("engine_wal_syncs_total", log.synced() as f64),
+            ("changes_kept_seconds", log.reaches_back().as_secs_f64()),
+            ("entry_cache_bytes", database.cache.weight() as f64),
+            ("idempotency_bytes", database.request_bytes() as f64),
+            ("disk_free_bytes", self.space.free_bytes() as f64),
+            ("applied_revision", database.position().revision.0 as f64),
+        ]);
+        stats
     }
 }

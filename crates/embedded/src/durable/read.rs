@@ -1,26 +1,28 @@
 //! Reading a database: a key, many keys, a page, and the headers that a batch will be evaluated against.
 
-use std::time::{Duration, Instant};
+use std::{
+    ops::ControlFlow,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_storage::{Allowance, Budget, EngineError, Held, ValueShare, hold_for_patch, limits::SCAN_TIME_MS_MAX};
 use kvstore_types::{Entry, Header, Key, Page, Projection, RangeQuery, Timestamp, Value, WriteBatch, limits::PAGE_ENTRIES_MAX};
-use rocksdb::{ColumnFamily, DBPinnableSlice, DBRawIterator, ReadOptions, Snapshot};
 
-use super::database::Database;
+use super::database::{Database, decode_tip};
 use crate::{
     engine::{PrefetchedHeaders, ReadTier},
     limits::SCAN_CACHED_RECORDS_MAX,
     mapped,
-    rocksdb::{
-        errors::read_error,
-        layout::{ENTRIES, META, POSITION, Record, Tip, VALUES, value_key},
+    tables::{
+        ReadMode, Span, Table, Tables,
+        layout::{POSITION, Record, key_after, value_key},
     },
     write_back::{
-        dirty::Latest,
-        entry_cache::{Cached, Found, Ticket},
+        entry_cache::{CachedEntry, Lookup, Ticket},
         overlay,
+        write_set::Overlay,
     },
 };
 
@@ -31,21 +33,15 @@ const RECORDS_PER_CLOCK_LOOK: usize = 256;
 /// for the thread that read it.
 const CACHED_VALUE_BYTES_MAX: u64 = 256 << 10;
 
-fn read_options(tier: ReadTier) -> ReadOptions {
-    let mut options = ReadOptions::default();
-    if tier != ReadTier::Disk {
-        options.set_read_tier(rocksdb::ReadTier::BlockCache);
-        // What was deleted takes time too.
-        options.set_max_skippable_internal_keys(SCAN_CACHED_RECORDS_MAX as u64);
-    }
-    options
+fn mode_of(tier: ReadTier) -> ReadMode {
+    if tier == ReadTier::Disk { ReadMode::Cached } else { ReadMode::MemoryOnly }
 }
 
 fn entry(key: &Key, record: &Record<'_>, value: Option<Bytes>) -> Entry {
     Entry { key: key.clone(), header: record.header, media_type: record.media_type(), value }
 }
 
-impl Database {
+impl<T: Tables> Database<T> {
     /// A value over 4 KiB holds its share of the budget, which is taken before it is read.
     pub(super) fn get(
         &self,
@@ -56,8 +52,8 @@ impl Database {
         budget: &Budget,
     ) -> Result<Option<Entry>, EngineError> {
         let ticket = match self.cache.find(key, tier)? {
-            Found::Known(known) => {
-                let Some(Cached { header, value }) = known.entry.as_ref().filter(|cached| cached.header.is_live(now)) else {
+            Lookup::Hit(known) => {
+                let Some(CachedEntry { header, value }) = known.entry.as_ref().filter(|cached| cached.header.is_live(now)) else {
                     return Ok(None);
                 };
                 let bytes = match projection {
@@ -66,9 +62,9 @@ impl Database {
                 };
                 return Ok(Some(Entry { key: key.clone(), header: *header, media_type: value.media_type.clone(), value: bytes }));
             }
-            Found::Unknown(ticket) => ticket,
+            Lookup::Miss(ticket) => ticket,
         };
-        let stored = self.db.get_pinned_cf_opt(self.family(ENTRIES)?, key, &read_options(tier)).map_err(read_error)?;
+        let stored = self.tables.get(Table::Entries, key.as_bytes(), None, mode_of(tier))?;
         let Some(record) = live(key, stored.as_deref(), now)? else { return Ok(None) };
         match (projection, record.inline) {
             (Projection::Header, _) => Ok(Some(entry(key, &record, None))),
@@ -93,7 +89,7 @@ impl Database {
         ticket: Ticket,
         budget: &Budget,
     ) -> Result<Option<Entry>, EngineError> {
-        let view = View::of(self, self.db.snapshot(), tier)?;
+        let view = View { tables: &self.tables, snapshot: self.tables.snapshot(), mode: mode_of(tier) };
         let stored = view.stored(key)?;
         let Some(record) = live(key, stored.as_deref(), now)? else { return Ok(None) };
         let share = ValueShare::take(budget, key, record.header.value_len)?;
@@ -110,7 +106,7 @@ impl Database {
         if tier == ReadTier::Cache {
             return Err(EngineError::WouldBlock);
         }
-        let stored = self.db.get_pinned_cf_opt(self.family(ENTRIES)?, key, &read_options(tier)).map_err(read_error)?;
+        let stored = self.tables.get(Table::Entries, key.as_bytes(), None, mode_of(tier))?;
         stored.map(|bytes| Record::decode(&bytes).map(|record| record.header).map_err(|error| damaged(key, &error))).transpose()
     }
 
@@ -139,17 +135,16 @@ impl Database {
         Ok(PrefetchedHeaders { generation: self.number, as_of, headers, values })
     }
 
-    /// Everything that was applied, what RocksDB lacks of it, and the store time at which several entries are shown: no earlier than the last
+    /// Everything that was applied, what the tables lack of it, and the store time at which several entries are shown: no earlier than the last
     /// write, which may rest on one of them having expired.
-    fn view(&self, now: Timestamp, tier: ReadTier) -> Result<(View<'_>, Latest, Timestamp), EngineError> {
+    fn view(&self, now: Timestamp, tier: ReadTier) -> Result<(View<'_, T>, Overlay, Timestamp), EngineError> {
         let (snapshot, dirty) = self.snapshot(tier)?;
-        let view = View::of(self, snapshot, tier)?;
+        let view = View { tables: &self.tables, snapshot, mode: mode_of(tier) };
         if !dirty.is_empty() {
             return Ok((view, dirty, now.max(self.position().stamp)));
         }
-        let stored = view.snapshot.get_pinned_cf_opt(self.family(META)?, POSITION, read_options(tier)).map_err(read_error)?;
-        let tip = stored.map(|bytes| Tip::decode(&bytes)).transpose()?;
-        Ok((view, dirty, tip.map_or(now, |tip| now.max(tip.position.stamp))))
+        let tip = decode_tip(self.tables.get(Table::Meta, POSITION, Some(&view.snapshot), view.mode)?.as_deref())?;
+        Ok((view, dirty, now.max(tip.position.stamp)))
     }
 
     pub(super) fn get_many(&self, keys: &[Key], now: Timestamp, budget: &Budget) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
@@ -185,31 +180,23 @@ impl Database {
     }
 }
 
-/// What becomes of the blocks that a scan reads.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Blocks {
-    /// They are put into the block cache.
-    Cached,
-    /// They are not: an export must not push out what others read often, nor fill the memory by itself.
-    Passing,
+/// Why a scan stopped before the end of its range.
+enum ScanStop {
+    PageFull,
+    /// It goes on without the cache: an export must not evict what others read often.
+    CacheLimit,
 }
 
-/// A snapshot across column families.
-struct View<'a> {
-    snapshot: Snapshot<'a>,
-    entries: &'a ColumnFamily,
-    values: &'a ColumnFamily,
-    tier: ReadTier,
+/// A snapshot with the way in which it is read.
+struct View<'a, T: Tables> {
+    tables: &'a T,
+    snapshot: T::Snapshot<'a>,
+    mode: ReadMode,
 }
 
-impl<'a> View<'a> {
-    fn of(database: &'a Database, snapshot: Snapshot<'a>, tier: ReadTier) -> Result<Self, EngineError> {
-        let (entries, values) = (database.family(ENTRIES)?, database.family(VALUES)?);
-        Ok(Self { snapshot, entries, values, tier })
-    }
-
-    fn stored(&self, key: &Key) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
-        self.snapshot.get_pinned_cf_opt(self.entries, key, read_options(self.tier)).map_err(read_error)
+impl<'a, T: Tables> View<'a, T> {
+    fn stored(&self, key: &Key) -> Result<Option<T::Value<'a>>, EngineError> {
+        self.tables.get(Table::Entries, key.as_bytes(), Some(&self.snapshot), self.mode)
     }
 
     /// The value of a record, from wherever it lies.
@@ -217,12 +204,10 @@ impl<'a> View<'a> {
         if let Some(value) = inline {
             return Ok(Bytes::copy_from_slice(value));
         }
-        let mut options = read_options(self.tier);
-        options.fill_cache(header.value_len <= CACHED_VALUE_BYTES_MAX);
+        let mode = if self.mode == ReadMode::Cached && header.value_len > CACHED_VALUE_BYTES_MAX { ReadMode::Uncached } else { self.mode };
         let stored = self
-            .snapshot
-            .get_pinned_cf_opt(self.values, value_key(key, header.revision), options)
-            .map_err(read_error)?
+            .tables
+            .get(Table::Values, &value_key(key, header.revision), Some(&self.snapshot), mode)?
             .ok_or_else(|| EngineError::Damaged(format!("the value of key {key} at revision {} is missing", header.revision)))?;
         if stored.len() as u64 != header.value_len {
             return Err(EngineError::Damaged(format!("the value of key {key} has {} bytes, not {}", stored.len(), header.value_len)));
@@ -230,96 +215,59 @@ impl<'a> View<'a> {
         Ok(mapped::copy(&stored))
     }
 
-    /// The page as far as it is in RocksDB.
+    /// The page as far as it is in the tables.
     fn page(&self, scan: &RangeQuery, now: Timestamp, budget: &Budget) -> Result<Held<Page>, EngineError> {
-        let mut cursor = self.cursor(scan, scan.after.as_ref().map(Key::as_bytes), Blocks::Cached);
-        let mut page = Page::default();
+        let (mut page, mut room) = (Page::default(), Allowance::of(budget));
         let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
         let deadline = Instant::now() + Duration::from_millis(SCAN_TIME_MS_MAX);
-        let mut room = Allowance::of(budget);
         let (mut examined, mut last) = (0, Vec::new());
-        while let Some((stored_key, stored)) = cursor.item() {
-            let scan_is_over = examined >= scan.records_max()
-                || (examined % RECORDS_PER_CLOCK_LOOK == RECORDS_PER_CLOCK_LOOK - 1 && Instant::now() >= deadline);
-            if page.entries.len() >= limit || scan_is_over {
-                page.next = place(&last)?;
-                return Ok(room.hold(page));
-            }
-            examined += 1;
-            // The record of a key that a filter leaves out is not decoded.
-            if scan.filter.is_none() || std::str::from_utf8(stored_key).is_ok_and(|key| scan.selects(key)) {
-                let key = stored_key_of(stored_key)?;
-                if let Some(record) = live(&key, Some(stored), now)? {
-                    let is_full = scan.projection == Projection::Full;
-                    if !room.take_for_page(&key, if is_full { record.header.value_len } else { 0 })? {
-                        page.next = place(&last)?;
-                        return Ok(room.hold(page));
+        let (mut span, mut mode) = (span_of(scan, scan.after.as_ref().map(Key::as_bytes)), self.mode);
+        loop {
+            let stop = self.tables.scan(Table::Entries, span, Some(&self.snapshot), mode, |stored_key, stored| {
+                let scan_is_over = examined >= scan.records_max()
+                    || (examined % RECORDS_PER_CLOCK_LOOK == RECORDS_PER_CLOCK_LOOK - 1 && Instant::now() >= deadline);
+                if page.entries.len() >= limit || scan_is_over {
+                    return Ok(ControlFlow::Break(ScanStop::PageFull));
+                }
+                examined += 1;
+                // The record of a key that a filter leaves out is not decoded.
+                if scan.filter.is_none() || std::str::from_utf8(stored_key).is_ok_and(|key| scan.selects(key)) {
+                    let key = stored_key_of(stored_key)?;
+                    if let Some(record) = live(&key, Some(stored), now)? {
+                        let is_full = scan.projection == Projection::Full;
+                        if !room.take_for_page(&key, if is_full { record.header.value_len } else { 0 })? {
+                            return Ok(ControlFlow::Break(ScanStop::PageFull));
+                        }
+                        let value = if is_full { Some(self.value(&key, &record)?) } else { None };
+                        page.entries.push(entry(&key, &record, value));
                     }
-                    let value = if is_full { Some(self.value(&key, &record)?) } else { None };
-                    page.entries.push(entry(&key, &record, value));
                 }
-            }
-            last.clear();
-            last.extend_from_slice(stored_key);
-            if examined == SCAN_CACHED_RECORDS_MAX {
-                if self.tier != ReadTier::Disk {
-                    return Err(EngineError::WouldBlock);
+                last.clear();
+                last.extend_from_slice(stored_key);
+                Ok(if examined == SCAN_CACHED_RECORDS_MAX { ControlFlow::Break(ScanStop::CacheLimit) } else { ControlFlow::Continue(()) })
+            })?;
+            match stop {
+                Some(ScanStop::CacheLimit) if mode == ReadMode::MemoryOnly => return Err(EngineError::WouldBlock),
+                Some(ScanStop::CacheLimit) => (span, mode) = (span_of(scan, Some(&last)), ReadMode::Uncached),
+                Some(ScanStop::PageFull) => {
+                    page.next = place(&last)?;
+                    return Ok(room.hold(page));
                 }
-                cursor = self.cursor(scan, Some(&last), Blocks::Passing);
-            } else {
-                cursor.advance();
+                None => return Ok(room.hold(page)),
             }
         }
-        cursor.finish()?;
-        Ok(room.hold(page))
-    }
-
-    /// An iterator that stands at the first record of the scan after this key.
-    fn cursor(&self, scan: &RangeQuery, after: Option<&[u8]>, blocks: Blocks) -> Cursor<'_> {
-        let mut options = read_options(self.tier);
-        options.fill_cache(blocks == Blocks::Cached);
-        let mut lower = scan.range.lower().to_vec();
-        let mut upper = scan.range.upper();
-        match (after, scan.reverse) {
-            // No key holds a zero byte, so this is the first text after the key.
-            (Some(after), false) => lower = lower.max([after, &[0]].concat()),
-            (Some(after), true) => upper = Some(upper.map_or_else(|| after.to_vec(), |upper| upper.min(after.to_vec()))),
-            (None, _) => {}
-        }
-        let is_empty = upper.as_ref().is_some_and(|upper| *upper <= lower);
-        options.set_iterate_lower_bound(lower);
-        if let Some(upper) = upper {
-            options.set_iterate_upper_bound(upper);
-        }
-        let mut inner = self.snapshot.raw_iterator_cf_opt(self.entries, options);
-        if !is_empty {
-            if scan.reverse { inner.seek_to_last() } else { inner.seek_to_first() }
-        }
-        Cursor { inner, reverse: scan.reverse, is_empty }
     }
 }
 
-/// A position in the records of a scan.
-struct Cursor<'a> {
-    inner: DBRawIterator<'a>,
-    reverse: bool,
-    /// Nothing can lie between the bounds: the iterator was never placed.
-    is_empty: bool,
-}
-
-impl Cursor<'_> {
-    fn item(&self) -> Option<(&[u8], &[u8])> {
-        if self.is_empty { None } else { self.inner.item() }
+/// What is left of a query's range after this key.
+fn span_of(scan: &RangeQuery, after: Option<&[u8]>) -> Span {
+    let (mut lower, mut upper) = (scan.range.lower().to_vec(), scan.range.upper());
+    match (after, scan.reverse) {
+        (Some(after), false) => lower = lower.max(key_after(after)),
+        (Some(after), true) => upper = Some(upper.map_or_else(|| after.to_vec(), |upper| upper.min(after.to_vec()))),
+        (None, _) => {}
     }
-
-    fn advance(&mut self) {
-        if self.reverse { self.inner.prev() } else { self.inner.next() }
-    }
-
-    /// Tells the end of the range from a failed read.
-    fn finish(self) -> Result<(), EngineError> {
-        self.inner.status().map_err(read_error)
-    }
+    Span { lower, upper, reverse: scan.reverse }
 }
 
 fn stored_key_of(bytes: &[u8]) -> Result<Key, EngineError> {

@@ -1,94 +1,76 @@
-//! Opening a database: its state is brought to the end of the log, or the start is refused where acknowledged writes are missing.
+//! Crash recovery: the tables are brought to the end of the log, or the start is refused where acknowledged writes are missing.
 
 use std::{path::Path, sync::Arc};
 
 use kvstore_storage::{EngineError, OpenError, Position};
-use rocksdb::{DB, ErrorKind, ReadOptions};
 
 use super::{
-    database::{BLOB_BYTES, Database, LOG, property, stored_tip},
+    database::{Database, EngineContext, LOG, stored_tip},
     write_back::WhenFull,
 };
 use crate::{
-    data_dir::data_directory::DataDirectory,
+    data_dir::open_errors::{file_error, start_error},
     log::{
         CommitLog,
         change_feed::ChangeFeed,
         commit_record::CommitRecord,
         local::LocalLog,
         wal::{
-            Record, RecordId, Recovery, WriteAheadLog,
-            mark::{AppliedPosition, Marked, refusal},
+            Record, Recovery, WriteAheadLog,
+            mark::{self, AppliedPosition, Marked, refusal},
         },
     },
-    rocksdb::{
-        backpressure,
-        damage::{Damage, table_in},
-        errors::{file_error, open_error, start_error},
-        format_1,
-        layout::{ENTRIES, Tip, VALUES},
-        options::Shared,
-    },
-    write_back::dirty::Fill,
+    tables::{Tables, layout::Tip},
+    write_back::write_set::Fill,
 };
 
-/// What a start knows of how far the data must go.
-pub(crate) enum Expected {
-    /// The data must not end before the mark, if there is one.
-    All(Option<Marked>),
-    /// The operator accepted that writes are missing.
-    WhatIsThere,
-}
-
-impl Expected {
-    fn judge(&self, root: &Path, database: &Path, reached: AppliedPosition, log: &Recovery) -> Result<(), OpenError> {
-        let Self::All(marked) = self else { return Ok(()) };
-        let damage = log.damage().map(|damage| (damage.is_followed, damage.to_string()));
-        if let Some(marked) = marked {
-            marked.refuse_loss(database, reached, damage.as_ref().map(|(_, text)| text.as_str()))?;
-        }
-        match damage {
-            Some((true, damage)) => Err(refusal(root, database, &damage)),
-            _ => Ok(()),
-        }
-    }
-}
-
-/// A database that was opened.
-pub(crate) struct Opened {
-    pub(crate) database: Database,
-    pub(crate) log: Arc<LocalLog>,
+/// A database whose log was replayed.
+pub(super) struct RecoveredDatabase<T> {
+    pub(super) database: Database<T>,
+    pub(super) log: Arc<LocalLog>,
     /// Whether the end of its log could not be read, and was cut off.
-    pub(crate) was_cut: bool,
+    pub(super) was_cut: bool,
 }
 
-/// Opens a database and replays its log. Nothing is cut off the log, or appended to it, before it is known to be all there.
-pub(crate) fn open(path: &Path, directory: &DataDirectory, shared: &Shared, expected: &Expected) -> Result<Opened, OpenError> {
-    let damage = Damage::default();
-    format_1::prepare(path, directory, shared, matches!(expected, Expected::WhatIsThere))?;
-    let db = open_db(path, shared, &damage)?;
-    format_1::convert(&db, path, directory, shared, &damage)?;
-    let tip = stored_tip(&db, &ReadOptions::default()).map_err(start_error)?;
+/// Replays the log onto the current tables, which must then reach the mark unless the operator accepted a loss. Nothing is cut off the log,
+/// or appended to it, before it is known to be all there.
+pub(super) fn recover<T: Tables>(tables: T, context: &EngineContext, marked: Option<&Marked>) -> Result<RecoveredDatabase<T>, OpenError> {
+    let EngineContext { directory, config, .. } = context;
+    let path = &directory.current();
+    let tip = stored_tip(&tables).map_err(start_error)?;
     let unreadable = |error: std::io::Error| file_error(format_args!("the log in {}", path.join(LOG).display()), &error);
     let log = Recovery::read(&path.join(LOG), directory.identity(), tip.record).map_err(unreadable)?;
     let reached = reached(tip, &log).map_err(start_error)?;
-    expected.judge(directory.root(), path, reached, &log)?;
+    if !mark::accepts_loss(directory.root()) {
+        refuse_loss(directory.root(), path, marked, reached, &log)?;
+    }
     if let Some(kept) = log.cut(&directory.damaged()).map_err(unreadable)? {
         report_cut(&log, &kept, reached.position);
     }
     let appended = WriteAheadLog::begin(&path.join(LOG), directory.identity(), &log).map_err(unreadable)?;
-    let feed = ChangeFeed::of_wal(directory.identity(), path, &appended, shared.budget.part(shared.budget.limit() / 2));
+    let feed = ChangeFeed::of_wal(directory.identity(), path, &appended, config.budget.part(config.budget.limit() / 2));
     let local = Arc::new(LocalLog::new(appended, feed));
-    let database = Database::new(db, tip, Arc::clone(&local) as _, damage, directory, shared);
-    log.replay(|record| replay(&database, record, shared)).and_then(|()| database.write_back(WhenFull::Fail)).map_err(start_error)?;
-    local.purge(tip.record.number, &shared.changes_kept, 0);
-    Ok(Opened { database, log: local, was_cut: log.damage().is_some() })
+    let database = Database::new(tables, path.clone(), tip, Arc::clone(&local) as _, context);
+    log.replay(|record| replay(&database, record)).and_then(|()| database.write_back(WhenFull::Fail)).map_err(start_error)?;
+    local.purge(tip.record.number, &config.changes_kept, 0);
+    Ok(RecoveredDatabase { database, log: local, was_cut: log.damage().is_some() })
 }
 
-fn replay(database: &Database, record: Record, shared: &Shared) -> Result<(), EngineError> {
+fn refuse_loss(root: &Path, database: &Path, marked: Option<&Marked>, reached: AppliedPosition, log: &Recovery) -> Result<(), OpenError> {
+    let damage = log.damage().map(|damage| (damage.is_followed, damage.to_string()));
+    if let Some(marked) = marked {
+        marked.refuse_loss(database, reached, damage.as_ref().map(|(_, text)| text.as_str()))?;
+    }
+    match damage {
+        Some((true, damage)) => Err(refusal(root, database, &damage)),
+        _ => Ok(()),
+    }
+}
+
+fn replay<T: Tables>(database: &Database<T>, record: Record) -> Result<(), EngineError> {
     database.apply_logged(record.id, &CommitRecord::decode(&record.heads, record.values)?);
     if database.dirty.lock().fill(database.dirty_bytes_max) != Fill::Room {
-        backpressure::wait_for_room(&shared.write_buffers, &database.db);
+        database.tables.wait_for_room();
         database.write_back(WhenFull::Fail)?;
     }
     Ok(())
@@ -99,59 +81,6 @@ pub(crate) fn reached(tip: Tip, log: &Recovery) -> Result<AppliedPosition, Engin
     let (last, heads) = log.last();
     let position = heads.map_or(Ok(tip.position), |heads| CommitRecord::position_in(heads))?;
     Ok(AppliedPosition { record: last.number, position })
-}
-
-/// Opens a database whose log lies elsewhere. `log` is given the last record that is in tables.
-pub(crate) fn open_tables(
-    path: &Path,
-    directory: &DataDirectory,
-    shared: &Shared,
-    log: impl FnOnce(RecordId) -> Result<Arc<dyn CommitLog>, OpenError>,
-) -> Result<Database, OpenError> {
-    let damage = Damage::default();
-    let db = open_db(path, shared, &damage)?;
-    let tip = stored_tip(&db, &ReadOptions::default()).map_err(start_error)?;
-    Ok(Database::new(db, tip, log(tip.record)?, damage, directory, shared))
-}
-
-/// Opens a database; one with a damaged table so that all others can be read.
-fn open_db(path: &Path, shared: &Shared, damage: &Damage) -> Result<DB, OpenError> {
-    let db = match DB::open_cf_descriptors(&shared.options, path, shared.families()) {
-        Err(error) if error.kind() == ErrorKind::Corruption && table_in(error.as_ref()).is_some() => {
-            damage.note(&error);
-            DB::open_cf_descriptors(&shared.lenient(), path, shared.families())
-        }
-        opened => opened,
-    }
-    .map_err(open_error)?;
-    check_blob_files(&db, path)?;
-    if let Some(entries) = db.cf_handle(ENTRIES) {
-        // What was deleted in memory slows pages down until it is flushed, and compacted away.
-        db.set_options_cf(entries, &[("memtable_op_scan_flush_trigger", "10000")]).map_err(open_error)?;
-    }
-    Ok(db)
-}
-
-/// RocksDB looks for the files of large values only once one of them is read.
-fn check_blob_files(db: &DB, path: &Path) -> Result<(), OpenError> {
-    let unreadable = |error: std::io::Error| file_error(path.display(), &error);
-    let mut found = 0;
-    for file in std::fs::read_dir(path).map_err(unreadable)? {
-        let file = file.map_err(unreadable)?;
-        if file.path().extension().is_some_and(|extension| extension == "blob") {
-            found += match file.metadata() {
-                // RocksDB deletes what it does not need any more, beside this.
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => 0,
-                file => file.map_err(unreadable)?.len(),
-            };
-        }
-    }
-    let known = property(db, VALUES, BLOB_BYTES);
-    if found >= known {
-        return Ok(());
-    }
-    let missing = known - found;
-    Err(OpenError::Damaged(format!("{missing} bytes of the files with large values (*.blob) are missing in {}", path.display())))
 }
 
 fn report_cut(log: &Recovery, kept: &Path, last: Position) {

@@ -5,60 +5,52 @@ use std::{path::Path, sync::Arc};
 use bytes::Bytes;
 use kvstore_storage::EngineError;
 use kvstore_types::Timestamp;
-use rocksdb::{IteratorMode, ReadOptions};
 
-use super::{RocksEngine, database::flush, recover, write_back::WhenFull};
+use super::{
+    DurableEngine,
+    database::{Database, stored_meta, stored_tip},
+    write_back::WhenFull,
+};
 use crate::{
     cluster::Replica,
+    limits::CHECK_MEMORY_MB,
     log::{commit_record::CommitRecord, wal::RecordId},
-    rocksdb::{
-        backpressure,
-        errors::read_error,
-        layout::{EXPIRY, parse_expiry_key},
-        read_only,
-    },
     state::State as _,
+    tables::Tables,
 };
 
-impl RocksEngine {
+impl<T: Tables> DurableEngine<T> {
     /// The id of these data.
     pub(crate) fn id(&self) -> &str {
-        self.directory.identity()
+        self.context.directory.identity()
     }
 
     /// Has a cluster begin with these data, under an id, once they are opened again.
     pub(crate) fn begin_cluster(&self, id: &str) -> Result<(), EngineError> {
         let database = self.database.load();
         database.write_back(WhenFull::Fail)?;
-        flush(&database.db, true)?;
-        self.directory.begin_cluster(id, database.tip().record).map_err(|error| EngineError::Write(error.to_string()))
+        database.tables.flush(true)?;
+        self.context.directory.begin_cluster(id, database.tip().record).map_err(|error| EngineError::Write(error.to_string()))
     }
 }
 
-impl Replica for RocksEngine {
+impl<T: Tables> Replica for DurableEngine<T> {
     fn applied(&self) -> RecordId {
-        self.directory.as_entry(self.database.load().tip().record)
+        self.context.directory.as_entry(self.database.load().tip().record)
     }
 
     fn unchanged(&self) -> CommitRecord {
-        let tip = self.database.load().tip();
-        CommitRecord { position: tip.position, request_bytes: tip.request_bytes, ..CommitRecord::default() }
+        self.database.load().empty_record()
     }
 
     fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {
         let database = self.database.load();
-        backpressure::wait_for_room(&self.shared.write_buffers, &database.db);
-        database.compaction_debt.wait(&database.db);
+        database.tables.wait_for_room();
         database.apply(id, record)
     }
 
     fn next_expiry(&self, after: Timestamp) -> Result<Option<Timestamp>, EngineError> {
-        let database = self.database.load();
-        database.write_back(WhenFull::Wait)?;
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(after.next().as_micros().to_be_bytes().to_vec());
-        let next = database.db.iterator_cf_opt(database.family(EXPIRY)?, options, IteratorMode::Start).next();
-        next.map(|indexed| Ok(parse_expiry_key(&indexed.map_err(read_error)?.0)?.0)).transpose()
+        self.database.load().next_expiry(after)
     }
 
     fn persisted(&self) -> Result<RecordId, EngineError> {
@@ -66,19 +58,19 @@ impl Replica for RocksEngine {
     }
 
     fn look_into(&self, copy: &Path, name: &str) -> Result<(RecordId, Option<Bytes>), EngineError> {
-        read_only::look_into(copy, name).map_err(|error| EngineError::Read(error.to_string()))
+        let tables = T::open_read_only(copy, CHECK_MEMORY_MB).map_err(|error| EngineError::Read(error.to_string()))?;
+        Ok((stored_tip(&tables)?.record, stored_meta(&tables, name)?))
     }
 
     fn install(&self, copy: &Path) -> Result<(), EngineError> {
-        let next = self.directory.take_over(copy).map_err(|error| EngineError::Write(error.to_string()))?;
-        let log = Arc::clone(&self.database.load().log);
-        let database = recover::open_tables(&next, &self.directory, &self.shared, |_| Ok(log)).map_err(|error| {
-            self.directory.discard(&next);
-            EngineError::Damaged(error.to_string())
-        })?;
-        let before = self.directory.current();
-        self.directory.switch_to(&next).map_err(|error| EngineError::Write(error.to_string()))?;
-        self.database.swap(Arc::new(database)).remove_when_dropped(before);
+        let (context, old) = (&self.context, self.database.load_full());
+        let directory = &context.directory;
+        let next = directory.take_over(copy).map_err(|error| EngineError::Write(error.to_string()))?;
+        let opened = T::open(&next, directory, &context.config, Some(&old.tables)).map_err(|error| EngineError::Damaged(error.to_string()));
+        let (tip, tables) = opened.and_then(|tables| Ok((stored_tip(&tables)?, tables))).inspect_err(|_| directory.discard(&next))?;
+        directory.switch_to(&next).map_err(|error| EngineError::Write(error.to_string()))?;
+        self.database.store(Arc::new(Database::new(tables, next, tip, Arc::clone(&old.log), context)));
+        old.remove_when_dropped();
         Ok(())
     }
 }

@@ -1,36 +1,31 @@
-//! A start: opens the current database of a data directory, refuses it where acknowledged writes are missing, and begins to mark new ones.
+//! The start of a single node: it recovers the current database, refuses it where acknowledged writes are missing, and begins to mark new ones.
 
 use kvstore_storage::{OpenError, Position};
 
 use super::{
-    database::Database,
-    forget_access::forget_access,
-    recover::{self, Expected, Opened},
+    database::{Database, EngineContext},
+    recover::{RecoveredDatabase, recover},
 };
 use crate::{
-    data_dir::data_directory::DataDirectory,
+    data_dir::{format_1_mark, open_errors::start_error},
     limits::{CUT_REVISIONS_SKIPPED, RESTORED_REVISIONS_SKIPPED},
-    log::{
-        local::LocalLog,
-        wal::mark::{self, HighWaterMark, Marked},
-    },
-    rocksdb::{errors::start_error, format_1, options::Shared},
+    log::wal::mark::{self, HighWaterMark, Marked},
+    tables::Tables,
 };
 
-pub(super) fn open(directory: &DataDirectory, shared: &Shared) -> Result<Database, OpenError> {
+pub(super) fn start<T: Tables>(tables: T, context: &EngineContext) -> Result<Database<T>, OpenError> {
+    let directory = &context.directory;
     let (root, path) = (directory.root(), directory.current());
     let marked = Marked::read(root, directory.identity(), &path);
     if let Err(reason) = &marked
         && !directory.is_new()
-        && !format_1::is_marked(&path, directory.identity())
+        && format_1_mark::acknowledged(&path, directory.identity()).is_none()
     {
         tracing::warn!(reason, "no mark says how far acknowledged writes go, so it can't be told whether any are missing");
     }
-    let marked = marked.ok();
-    let accepts_loss = mark::accepts_loss(root);
-    let expected = if accepts_loss { Expected::WhatIsThere } else { Expected::All(marked.clone()) };
-    let Opened { database, log, was_cut } = recover::open(&path, directory, shared, &expected)?;
-    if database.damage.found().is_some() {
+    let (marked, accepts_loss) = (marked.ok(), mark::accepts_loss(root));
+    let RecoveredDatabase { database, log, was_cut } = recover(tables, context, marked.as_ref())?;
+    if database.tables.damage().is_some() {
         return Ok(database);
     }
     let unusable = |error: std::io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
@@ -57,21 +52,16 @@ pub(super) fn open(directory: &DataDirectory, shared: &Shared) -> Result<Databas
         database.skip_revisions(lost, revisions).map_err(start_error)?;
     }
     if is_restored {
-        forget_access(&database).map_err(start_error)?;
+        database.forget_access().map_err(start_error)?;
     }
     if accepts_loss {
         // It counts for one start, so it goes before anything is served.
         mark::forget_acceptance(root).map_err(unusable)?;
     }
-    begin_mark(directory, &database, &log);
-    Ok(database)
-}
-
-/// Marks what is written to the current database from now on. Data can be served without.
-pub(super) fn begin_mark(directory: &DataDirectory, database: &Database, log: &LocalLog) {
-    let begun = HighWaterMark::begin(directory.root(), directory.identity(), &directory.current(), database.reached());
-    match begun {
+    // Data can be served without a mark.
+    match HighWaterMark::begin(root, directory.identity(), &path, database.reached()) {
         Ok(mark) => log.keep(mark),
         Err(error) => mark::report(&error),
     }
+    Ok(database)
 }

@@ -1,5 +1,6 @@
 //! The engine while its log is held, as during a sync that takes long.
 
+mod install;
 mod queued_groups;
 mod refused_writes;
 
@@ -9,7 +10,7 @@ use std::{
 };
 
 use super::*;
-use crate::cluster::Replica as _;
+use crate::{cluster::Replica as _, rocksdb::RocksEngine};
 
 /// A health check waited for a sync of the log, on an async worker, and with it all other requests.
 #[test]

@@ -1,8 +1,8 @@
-//! Write-back: what is durable in the log is served from the entry cache, and written to RocksDB a moment later, many records at once.
+//! Write-back: what is durable in the log is served from the entry cache, and written to the tables a moment later, many records at once.
 //!
-//! Whoever reads keys in their order, or several as of one moment, needs all of it in RocksDB. So such a reader has it written first, and
-//! for a while after that each record is written as it comes: pages are as fast as without write-back. Where RocksDB takes no writes, as
-//! on a full disk or after damage, readers are given what it lacks.
+//! Pages and reads of several keys need all of it in the tables. So such a reader has it written first, and for a while after that each
+//! record is written as it comes: pages are as fast as without write-back. Where the tables take no writes, as on a full disk or after
+//! damage, readers get an overlay of what they lack.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -12,15 +12,14 @@ use std::{
 
 use arc_swap::ArcSwap;
 use kvstore_storage::EngineError;
-use rocksdb::Snapshot;
 
 use super::database::Database;
 use crate::{
     engine::ReadTier,
-    rocksdb::write,
+    tables::Tables,
     write_back::{
-        dirty::{Dirty, DirtyQueue, Fill, Latest},
         signal::Signal,
+        write_set::{DirtyQueue, Fill, Overlay, WriteSet},
     },
 };
 
@@ -36,20 +35,25 @@ const NICENESS: i32 = 5;
 /// What to do with records that a full disk has no room for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WhenFull {
-    /// Wait until RocksDB has recovered.
+    /// Wait until the tables take writes again.
     Wait,
-    /// Fail: somebody else waits, or a start makes room and begins anew.
+    /// Fail: the write-back thread does the waiting, or a start makes room and begins again.
     Fail,
 }
 
-impl Database {
-    /// Writes all to RocksDB that it does not have yet.
+impl<T: Tables> Database<T> {
+    /// Writes all to the tables that they lack.
     pub(crate) fn write_back(&self, when_full: WhenFull) -> Result<(), EngineError> {
         let until = self.tip().record.number;
         while self.written.load(Ordering::Acquire) < until {
             self.write_next(when_full, DirtyQueue::take)?;
         }
         Ok(())
+    }
+
+    /// The same without a wait for a full disk. `false` where the tables still lack something.
+    pub(crate) fn try_write_back(&self) -> bool {
+        self.tables.damage().is_none() && self.full_disk.blocks().is_none() && self.write_back(WhenFull::Fail).is_ok()
     }
 
     /// Has the thread write what waits, and lets it get on where it is behind.
@@ -62,7 +66,7 @@ impl Database {
         Ok(())
     }
 
-    fn write_next(&self, when_full: WhenFull, choose: fn(&mut DirtyQueue) -> Option<Arc<Dirty>>) -> Result<(), EngineError> {
+    fn write_next(&self, when_full: WhenFull, choose: fn(&mut DirtyQueue) -> Option<Arc<WriteSet>>) -> Result<(), EngineError> {
         let turn = match when_full {
             WhenFull::Wait => Some(self.writing_back.lock()),
             WhenFull::Fail => self.writing_back.try_lock_for(TURN_MAX),
@@ -78,11 +82,11 @@ impl Database {
         Ok(())
     }
 
-    /// RocksDB may refuse what is in the log: a flush that began meanwhile may have met a full disk.
-    fn put_dirty(&self, dirty: &Dirty, when_full: WhenFull) -> Result<(), EngineError> {
+    /// The tables may refuse what is in the log: a flush that began meanwhile may have met a full disk.
+    fn put_dirty(&self, dirty: &WriteSet, when_full: WhenFull) -> Result<(), EngineError> {
         let mut waits = false;
         loop {
-            let reason = match write::batch(self, dirty).and_then(|batch| self.put(batch)) {
+            let reason = match self.tables.write(dirty) {
                 Err(EngineError::NoSpace(reason)) if when_full == WhenFull::Wait => reason,
                 applied => {
                     if waits {
@@ -93,7 +97,7 @@ impl Database {
             };
             if !waits {
                 waits = true;
-                self.release_reserve();
+                self.make_room();
                 tracing::error!(reason, "a write is in the log, and waits for room on the disk; until it is applied, others are refused");
             }
             if !self.full_disk.wait(&reason) || self.is_stuck() {
@@ -102,22 +106,21 @@ impl Database {
         }
     }
 
-    /// A snapshot of all that was applied, and what RocksDB lacks of it where it takes no writes.
-    pub(crate) fn snapshot(&self, tier: ReadTier) -> Result<(Snapshot<'_>, Latest), EngineError> {
+    /// A snapshot of all that was applied, and what the tables lack of it where they take no writes.
+    pub(crate) fn snapshot(&self, tier: ReadTier) -> Result<(T::Snapshot<'_>, Overlay), EngineError> {
         *self.page_at.lock() = Some(Instant::now());
         if self.written.load(Ordering::Acquire) >= self.tip().record.number {
-            return Ok((self.db.snapshot(), Latest::new()));
+            return Ok((self.tables.snapshot(), Overlay::new()));
         }
         if tier != ReadTier::Disk {
             return Err(EngineError::WouldBlock);
         }
-        let is_refusing = self.damage.found().is_some() || self.full_disk.blocks().is_some();
-        if !is_refusing && self.write_back(WhenFull::Fail).is_ok() {
-            return Ok((self.db.snapshot(), Latest::new()));
+        if self.try_write_back() {
+            return Ok((self.tables.snapshot(), Overlay::new()));
         }
         // Nothing can be written and forgotten between the two.
         let dirty = self.dirty.lock();
-        Ok((self.db.snapshot(), dirty.latest()))
+        Ok((self.tables.snapshot(), dirty.overlay()))
     }
 
     /// Whether pages are likely to be read soon.
@@ -133,20 +136,20 @@ pub(crate) struct WriteBack {
 }
 
 impl WriteBack {
-    pub(crate) fn start(database: &Arc<ArcSwap<Database>>, signal: &Arc<Signal>) -> std::io::Result<Self> {
+    pub(crate) fn start<T: Tables>(database: &Arc<ArcSwap<Database<T>>>, signal: &Arc<Signal>) -> std::io::Result<Self> {
         let (database, heard) = (Arc::clone(database), Arc::clone(signal));
         let work = move || {
-            // Whoever waits for an answer comes first. Where it falls behind, writers lend a hand.
+            // Requests come first. Where it falls behind, writers lend a hand.
             let _ = rustix::process::nice(NICENESS);
-            let mut is_told = false;
+            let mut is_logged = false;
             while heard.wait() {
                 let written = database.load_full().write_back(WhenFull::Wait);
                 if let Err(error) = &written
-                    && !is_told
+                    && !is_logged
                 {
                     tracing::warn!(%error, "writes that are in the log could not be put into tables; they are served from memory");
                 }
-                is_told = written.is_err();
+                is_logged = written.is_err();
             }
         };
         let thread = std::thread::Builder::new().name("write-back".into()).spawn(work)?;

@@ -7,9 +7,9 @@ use super::*;
 use crate::{
     clock_discipline::{Counted, tests::Machine},
     config::EmbeddedConfig,
-    durable::RocksEngine,
     engine::{Proposal, ReadTier},
     memory::MemoryEngine,
+    rocksdb::{RocksEngine, deletes_skipped_by},
 };
 
 const START: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
@@ -139,7 +139,6 @@ async fn expired_entries_go_faster_than_they_can_come() {
 /// Each search for expired entries went through all that had been deleted before.
 #[tokio::test]
 async fn what_was_removed_is_not_gone_through_again() {
-    use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
     let dir = tempfile::TempDir::new().expect("a directory");
     let (engine, machine) = (rocks(dir.path()), Machine::at(START));
     let mut house = House::open(&engine, &machine);
@@ -149,12 +148,8 @@ async fn what_was_removed_is_not_gone_through_again() {
     machine.pass(2);
     house.keep();
     assert_eq!(house.stored(), 0);
-    set_perf_stats(PerfStatsLevel::EnableCount);
-    let mut counted = PerfContext::default();
-    counted.reset();
-    let due = engine.due(house.keeper.last.as_ref(), house.time.now(), 1_000).expect("the index");
-    set_perf_stats(PerfStatsLevel::Disable);
-    assert_eq!((due.len(), counted.metric(PerfMetric::InternalDeleteSkippedCount)), (0, 0));
+    let search = || assert_eq!(engine.due(house.keeper.last.as_ref(), house.time.now(), 1_000).expect("the index"), []);
+    assert_eq!(deletes_skipped_by(search), 0);
 }
 
 /// Such pages kept an async worker for up to 100 ms each, and all other requests on it waited.

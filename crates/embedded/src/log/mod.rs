@@ -3,7 +3,7 @@
 //! ```text
 //! commit/  evaluates a group against a State: a CommitRecord
 //!   -> log/    the record becomes durable, is applied to the State, and is shown to listeners (change_feed.rs)
-//!     -> State   (state.rs) <- rocksdb/
+//!     -> State   (state.rs) <- durable/
 //! ```
 //!
 //! On one node the order is that of its write-ahead log (`local.rs`).

@@ -10,8 +10,7 @@ use kvstore_types::{
 
 use super::records::Records;
 
-/// All that an engine holds, so that `replace` is one assignment.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct Contents {
     pub(super) position: Position,
     pub(super) entries: BTreeMap<Key, (Header, Value)>,
@@ -49,12 +48,6 @@ impl Contents {
             self.records.insert(key.clone(), record);
         }
         outcome
-    }
-
-    pub(super) fn carry(&mut self, meta: &[(&str, &[u8])]) {
-        for (key, value) in meta {
-            self.meta.insert((*key).to_owned(), Bytes::copy_from_slice(value));
-        }
     }
 
     pub(super) fn get(&self, key: &Key, projection: Projection, now: Timestamp) -> Option<Entry> {

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use kvstore_storage::limits::IDEMPOTENCY_BYTES_MAX;
 use kvstore_types::{IdempotencyKey, IdempotencyRecord, Timestamp};
 
-/// The records of an engine.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) struct Records {
     by_key: BTreeMap<IdempotencyKey, IdempotencyRecord>,
     /// Keys in the order of their stamps, with the bytes each takes. A stamp belongs to one batch, so it names one record.
@@ -32,10 +31,6 @@ impl Records {
 
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
-    }
-
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (&IdempotencyKey, &IdempotencyRecord)> {
-        self.by_key.iter()
     }
 
     /// Keeps a record in place of the one that the key may have had, and lets the oldest go while the sum is over its limit.

@@ -11,7 +11,7 @@ use std::{
 
 use rocksdb::{DB, WriteBatch, WriteBufferManager};
 
-use super::{layout::FAMILIES, options::unlogged};
+use super::{families::FAMILIES, options::unlogged};
 
 const PAUSE: Duration = Duration::from_millis(1);
 /// After so many pauses the write goes on: RocksDB has a limit for each family, and memory that is late is better than no writes.

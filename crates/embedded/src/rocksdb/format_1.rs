@@ -11,7 +11,6 @@
 //! and the same code opens backups.
 
 mod log;
-mod mark;
 #[cfg(test)]
 mod tests;
 
@@ -28,47 +27,49 @@ use rocksdb::{DB, Direction, ErrorKind, IteratorMode, ReadOptions, WriteBatch};
 use super::{
     backpressure,
     damage::{Damage, table_in},
-    errors::{file_error, open_error, read_error, start_error, write_error},
-    layout::{
-        ENTRIES, EXPIRY, META, POSITION, Placement, QUEUE, REQUESTS, Record, Tip, encode_expiry, expiry_key, parse_queue_key, record_key,
-    },
-    options::{Shared, unlogged},
+    errors::{open_error, read_error, write_error},
+    families::{ENTRIES, EXPIRY, META, REQUESTS, family, flush},
+    options::{Resources, unlogged},
 };
 use crate::{
-    data_dir::{data_directory::DataDirectory, identity::DATA_FORMAT},
+    data_dir::{
+        data_directory::DataDirectory,
+        format_1_mark,
+        identity::DATA_FORMAT,
+        open_errors::{file_error, start_error},
+    },
     disk::small_files::write_atomically,
-    durable::database::{family, flush, stored_tip},
+    durable::database::decode_tip,
     limits::RESTORED_REVISIONS_SKIPPED,
-    log::{commit_record::request_bytes, wal::mark::ACCEPT},
+    log::{
+        commit_record::request_bytes,
+        wal::mark::{self, ACCEPT},
+    },
+    tables::layout::{POSITION, Placement, QUEUE, Record, Tip, encode_expiry, expiry_key, parse_queue_key, record_key},
 };
 
-/// CommitRecord that are written at a time.
+/// Bytes that are written at a time.
 const BATCH_BYTES: usize = 1 << 20;
-
-/// Whether a mark of format 1 says how far the acknowledged writes of a database go.
-pub(crate) fn is_marked(database: &Path, store: &str) -> bool {
-    mark::acknowledged(database, store).is_some()
-}
 
 /// What RocksDB's log holds beside the writes that are recovered from it.
 #[derive(Default)]
-pub(crate) struct Unrecovered {
+pub(crate) struct LogRemainder {
     /// Which acknowledged writes are missing, if any are.
     pub(crate) missing: Option<String>,
     /// Writes that a crash cut off.
-    pub(crate) torn: Vec<Torn>,
+    pub(crate) torn: Vec<TornTail>,
 }
 
 /// The end of a log file that is not replayed.
-pub(crate) struct Torn {
+pub(crate) struct TornTail {
     pub(crate) file: PathBuf,
     pub(crate) from: u64,
 }
 
 /// Compares the log and the mark of a database with the last sequence number that was recovered.
-pub(crate) fn look(database: &Path, store: &str, recovered: u64) -> io::Result<Unrecovered> {
-    let mut found = Unrecovered::default();
-    if let Some(acknowledged) = mark::acknowledged(database, store).filter(|acknowledged| *acknowledged > recovered) {
+pub(crate) fn look(database: &Path, store: &str, recovered: u64) -> io::Result<LogRemainder> {
+    let mut found = LogRemainder::default();
+    if let Some(acknowledged) = format_1_mark::acknowledged(database, store).filter(|acknowledged| *acknowledged > recovered) {
         found.missing = Some(format!("writes up to number {acknowledged} were acknowledged, and the data end at number {recovered}"));
     }
     for file in log::files(database)? {
@@ -79,15 +80,16 @@ pub(crate) fn look(database: &Path, store: &str, recovered: u64) -> io::Result<U
             found.missing.get_or_insert(damaged);
         }
         if written_until > end {
-            found.torn.push(Torn { file, from: end });
+            found.torn.push(TornTail { file, from: end });
         }
     }
     Ok(found)
 }
 
 /// Checks the log of a database before RocksDB replays and drops it, if it has one. After that, earlier versions refuse the directory.
-pub(crate) fn prepare(database: &Path, directory: &DataDirectory, shared: &Shared, accepts_loss: bool) -> Result<(), OpenError> {
+pub(crate) fn prepare(database: &Path, directory: &DataDirectory, resources: &Resources) -> Result<(), OpenError> {
     let root = directory.root();
+    let accepts_loss = mark::accepts_loss(root);
     let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
     let identity = fs::read_to_string(root.join("IDENTITY")).map_err(unusable)?;
     let raised = raised(&identity);
@@ -104,7 +106,7 @@ pub(crate) fn prepare(database: &Path, directory: &DataDirectory, shared: &Share
         }
         tracing::error!(kept = %kept.display(), "the log was cut where it was damaged, as the operator accepted; a copy of all of it is set aside");
     } else if database.join("CURRENT").exists() {
-        for Torn { file, from } in check(database, directory, shared, files)? {
+        for TornTail { file, from } in check(database, directory, resources, files)? {
             let kept = keep(&file, from, &kept_logs(directory, database)).map_err(unusable)?;
             tracing::warn!(file = %file.display(), offset = from, kept = %kept.display(),
                 "the log ended in a write that was cut off, as a crash leaves it before it is acknowledged; it is set aside");
@@ -113,7 +115,7 @@ pub(crate) fn prepare(database: &Path, directory: &DataDirectory, shared: &Share
     if raised != identity {
         write_atomically(&root.join("IDENTITY"), &raised).map_err(unusable)?;
     }
-    if accepts_loss { forget_missing_logs(database, shared) } else { Ok(()) }
+    if accepts_loss { forget_missing_logs(database, resources) } else { Ok(()) }
 }
 
 /// An identity with the present format.
@@ -124,7 +126,7 @@ fn raised(identity: &str) -> String {
 }
 
 /// Refuses a database where acknowledged writes are missing. Gives what a replay leaves out.
-fn check(database: &Path, directory: &DataDirectory, shared: &Shared, files: Vec<PathBuf>) -> Result<Vec<Torn>, OpenError> {
+fn check(database: &Path, directory: &DataDirectory, resources: &Resources, files: Vec<PathBuf>) -> Result<Vec<TornTail>, OpenError> {
     let refusal = |what: &str| {
         Err(OpenError::Incomplete(format!(
             "acknowledged writes are missing from {}: {what}. Nothing was changed. If its *.log files were deleted, emptied or replaced, put \
@@ -133,11 +135,11 @@ fn check(database: &Path, directory: &DataDirectory, shared: &Shared, files: Vec
             directory.root().join(ACCEPT).display()
         )))
     };
-    let recovered = match DB::open_cf_descriptors_read_only(&shared.options, database, shared.families(), false) {
+    let recovered = match DB::open_cf_descriptors_read_only(&resources.options, database, resources.families(), false) {
         Ok(db) => db.latest_sequence_number(),
         // What it recovers can't be told. The data will only be read.
         Err(error) if error.kind() == ErrorKind::Corruption && table_in(error.as_ref()).is_some() => {
-            return Ok(files.into_iter().map(|file| Torn { file, from: 0 }).collect());
+            return Ok(files.into_iter().map(|file| TornTail { file, from: 0 }).collect());
         }
         // RocksDB notes which log files it needs, and how long they are.
         Err(error) if error.kind() == ErrorKind::Corruption && error.as_ref().contains("WAL") => return refusal(error.as_ref()),
@@ -149,10 +151,10 @@ fn check(database: &Path, directory: &DataDirectory, shared: &Shared, files: Vec
 }
 
 /// Opens and closes a database without a look at its notes of log files: after that it needs none of them.
-fn forget_missing_logs(database: &Path, shared: &Shared) -> Result<(), OpenError> {
-    let mut options = shared.options.clone();
+fn forget_missing_logs(database: &Path, resources: &Resources) -> Result<(), OpenError> {
+    let mut options = resources.options.clone();
     options.set_track_and_verify_wals_in_manifest(false);
-    match DB::open_cf_descriptors(&options, database, shared.families()) {
+    match DB::open_cf_descriptors(&options, database, resources.families()) {
         // The opening that follows knows what to do with a damaged table.
         Err(error) if table_in(error.as_ref()).is_none() => Err(open_error(error)),
         _ => Ok(()),
@@ -186,12 +188,12 @@ pub(crate) fn is_stored(db: &DB) -> Result<bool, EngineError> {
 }
 
 /// Brings a database to format 2. One that has it already is left as it is, and so is one with a damaged table: its data are only read.
-pub(crate) fn convert(db: &DB, path: &Path, directory: &DataDirectory, shared: &Shared, damage: &Damage) -> Result<(), OpenError> {
+pub(crate) fn convert(db: &DB, path: &Path, directory: &DataDirectory, resources: &Resources, damage: &Damage) -> Result<(), OpenError> {
     // A position that can't be read is an error of whoever needs it next.
     if damage.found().is_some() || !is_stored(db).unwrap_or_default() {
         return Ok(());
     }
-    match (Migration { db, shared, damage }).run(kept_logs(directory, path).exists()) {
+    match (Migration { db, resources, damage }).run(kept_logs(directory, path).exists()) {
         Err(EngineError::Damaged(_)) if damage.found().is_some() => Ok(()),
         converted => converted.map_err(start_error),
     }
@@ -201,13 +203,13 @@ type KeyAndValue = (Box<[u8]>, Box<[u8]>);
 
 struct Migration<'a> {
     db: &'a DB,
-    shared: &'a Shared,
+    resources: &'a Resources,
     damage: &'a Damage,
 }
 
 impl Migration<'_> {
     fn run(&self, is_cut: bool) -> Result<(), EngineError> {
-        let mut tip = stored_tip(self.db, &ReadOptions::default())?;
+        let mut tip = decode_tip(self.db.get_cf(family(self.db, META)?, POSITION).map_err(read_error)?.as_deref())?;
         tracing::info!(
             last_revision = tip.position.revision.0,
             "the data have format 1 and are converted to format {DATA_FORMAT}; the only way back is a backup from before"
@@ -293,7 +295,7 @@ impl Migration<'_> {
     }
 
     fn put(&self, write: &mut WriteBatch) -> Result<(), EngineError> {
-        backpressure::wait_for_room(&self.shared.write_buffers, self.db);
+        backpressure::wait_for_room(&self.resources.write_buffers, self.db);
         self.db.write_opt(std::mem::take(write), &unlogged()).map_err(write_error)
     }
 }

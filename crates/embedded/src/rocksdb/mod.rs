@@ -1,17 +1,17 @@
-//! RocksDB: its options, the layout of records in it, its errors, the check of its files, and the conversion of format 1.
+//! RocksDB as the store's [`Tables`](crate::Tables), the check of its files, and the conversion of format 1. No other folder names the crate.
 
-pub(crate) mod backpressure;
+mod backpressure;
 mod check;
-pub(crate) mod damage;
-pub(crate) mod errors;
-pub(crate) mod format_1;
-pub(crate) mod layout;
-pub(crate) mod options;
-pub(crate) mod read_only;
-pub(crate) mod stats;
-pub(crate) mod write;
+mod damage;
+mod errors;
+mod families;
+mod files;
+mod format_1;
+mod options;
+mod stats;
+mod tables;
 
-pub(crate) use self::{
-    check::{check_data_dir, check_database},
-    read_only::{last_write, reached},
-};
+pub use self::check::{check_database, check_embedded};
+#[cfg(test)]
+pub(crate) use self::stats::deletes_skipped_by;
+pub(crate) use self::tables::{RocksEngine, RocksTables};

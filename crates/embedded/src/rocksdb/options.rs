@@ -3,16 +3,17 @@
 //! Compaction gives way to writes: its threads have the lowest priority, it goes around the page cache (`O_DIRECT`), and it writes in
 //! small pieces, since a sync of the log waits for the piece that is under way. The price: a table that was just written is read from disk.
 
-use std::sync::Arc;
+use std::path::Path;
 
-use kvstore_storage::{Budget, MemoryPlan};
+use kvstore_storage::MemoryPlan;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, Env, LogLevel, LruCacheOptions, Options,
     WriteBufferManager, WriteOptions, statistics::StatsLevel,
 };
+use rustix::fs::{Mode, OFlags};
 
-use super::layout::{self, FAMILIES};
-use crate::{config::ChangesKept, disk::full_disk::FullDisk, write_back::signal::Signal};
+use super::families::{ENTRIES, FAMILIES, VALUES};
+use crate::disk::file_system::keeps_preallocated;
 
 /// Larger values lie in files of their own (BlobDB), which tables point into.
 const BLOB_BYTES_MIN: u64 = 64 << 10;
@@ -30,42 +31,44 @@ const BACKGROUND_WRITE_BYTES_PER_SECOND: i64 = 128 << 20;
 const INSERT_HINT: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.1";
 
 /// What all generations of one engine share, so that swapping one for another does not double the memory.
-pub(crate) struct Shared {
+pub(crate) struct Resources {
     pub(crate) cache: Cache,
-    pub(crate) plan: MemoryPlan,
+    plan: MemoryPlan,
     pub(crate) write_buffers: WriteBufferManager,
     /// The database-wide options; also the handle by which statistics are read.
     pub(crate) options: Options,
     /// What the options of all column families begin with.
     family: Options,
-    /// The memory of requests in flight.
-    pub(crate) budget: Budget,
-    /// Log that is kept for those who follow the changes.
-    pub(crate) changes_kept: ChangesKept,
-    pub(crate) full_disk: Arc<FullDisk>,
-    /// Has what waits be written.
-    pub(crate) signal: Arc<Signal>,
 }
 
 /// How the file system takes tables.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TableFiles {
     /// Written around the page cache (`O_DIRECT`).
-    pub(crate) are_direct: bool,
+    are_direct: bool,
     /// What was preallocated and not written is never given back.
-    pub(crate) keep_preallocated: bool,
+    keep_preallocated: bool,
 }
 
-impl Shared {
-    /// # Errors
-    /// RocksDB gives no environment.
-    pub(crate) fn new(plan: MemoryPlan, files: TableFiles, budget: Budget, changes_kept: ChangesKept) -> Result<Self, rocksdb::Error> {
+impl TableFiles {
+    /// Those of a data directory.
+    pub(super) fn of(root: &Path) -> Self {
+        let are_direct = rustix::fs::open(root.join("LOCK"), OFlags::RDWR | OFlags::DIRECT, Mode::empty()).is_ok();
+        if !are_direct {
+            tracing::warn!("the file system takes no direct writes (O_DIRECT): writes wait longer while tables are compacted");
+        }
+        Self { are_direct, keep_preallocated: keeps_preallocated(root) }
+    }
+}
+
+impl Resources {
+    pub(crate) fn new(plan: MemoryPlan, files: TableFiles) -> Result<Self, rocksdb::Error> {
         let mut env = Env::new()?;
-        // Compaction takes the processor's idle time: whoever waits for an answer comes first. Flushes keep their priority, since
+        // Compaction takes the processor's idle time: requests come first. Flushes keep their priority, since
         // writes wait for them once the buffers are full.
         env.lower_thread_pool_cpu_priority();
         let cache = block_cache(plan.block_cache);
-        // Not to stall writes by itself: see `write_buffers.rs`.
+        // Not to stall writes by itself: see `backpressure.rs`.
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(bytes(plan.write_buffers), false, cache.clone());
         let family = Options::default().get_options_from_string(INSERT_HINT)?;
         let mut options = Options::default();
@@ -102,10 +105,10 @@ impl Shared {
         options.set_max_log_file_size(1 << 20);
         options.enable_statistics();
         options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
-        Ok(Self { cache, plan, write_buffers, options, family, budget, changes_kept, full_disk: Arc::default(), signal: Arc::default() })
+        Ok(Self { cache, plan, write_buffers, options, family })
     }
 
-    /// Options by which a table that can't be opened is an error of whoever reads it, and of nobody else.
+    /// Options by which a table that can't be opened is an error of the reads that need it, and of no others.
     pub(crate) fn lenient(&self) -> Options {
         let mut options = self.options.clone();
         options.set_paranoid_checks(false);
@@ -138,16 +141,16 @@ impl Shared {
         options.set_bottommost_compression_type(DBCompressionType::Zstd);
         // Four buffers of the main family fill the write buffers' share.
         let buffer = (self.plan.write_buffers / 4).clamp(4 << 20, 64 << 20);
-        options.set_write_buffer_size(bytes(if name == layout::ENTRIES { buffer } else { buffer.min(16 << 20) }));
+        options.set_write_buffer_size(bytes(if name == ENTRIES { buffer } else { buffer.min(16 << 20) }));
         // Writes go on into another buffer while some are being flushed. Their manager bounds the memory of all.
         options.set_max_write_buffer_number(6);
-        // With few threads for compaction, tables wait at level 0 for a while. `write/backpressure.rs` holds writers back for that: RocksDB has no
+        // With few threads for compaction, tables wait at level 0 for a while. `backpressure.rs` holds writers back for that: RocksDB has no
         // limit for how long, and lets flushes wait too.
         options.set_level_zero_slowdown_writes_trigger(LEVEL_0_TABLES_MAX);
         options.set_level_zero_stop_writes_trigger(LEVEL_0_TABLES_MAX);
         // Tables with many deletes are compacted soon: pages, and the search for what has expired, must pass over them.
         options.add_compact_on_deletion_collector_factory(16 << 10, 8 << 10, 0.5);
-        if name == layout::VALUES {
+        if name == VALUES {
             // Merging tables takes a block of each into memory, and there may be dozens: 16 MiB each, if such values lay in them.
             options.set_enable_blob_files(true);
             options.set_min_blob_size(BLOB_BYTES_MIN);

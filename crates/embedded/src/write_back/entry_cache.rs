@@ -18,14 +18,13 @@ use std::{
     },
 };
 
-use bytes::Bytes;
 use foldhash::fast::RandomState;
 use kvstore_storage::EngineError;
 use kvstore_types::{Header, Key, Value};
 use parking_lot::{Mutex, MutexGuard};
 use quick_cache::{Lifecycle, Weighter, sync::Cache};
 
-use crate::engine::ReadTier;
+use crate::{engine::ReadTier, mapped};
 
 /// Larger values are not worth their room.
 const VALUE_BYTES_MAX: usize = 64 << 10;
@@ -35,21 +34,21 @@ const STRIPES: usize = 1_024;
 
 /// An entry without its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Cached {
+pub(crate) struct CachedEntry {
     pub(crate) header: Header,
     pub(crate) value: Value,
 }
 
 /// What is known of a key.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Known {
+pub(crate) struct KeyState {
     /// The record of the log that changed it; 0 for what was read from the engine.
     record: u64,
     /// `None`: there is no entry.
-    pub(crate) entry: Option<Cached>,
+    pub(crate) entry: Option<CachedEntry>,
 }
 
-impl Known {
+impl KeyState {
     /// Whether it is to leave the cache once the engine has it.
     pub(crate) fn is_passing(&self) -> bool {
         self.entry.as_ref().is_none_or(|cached| cached.value.len() > VALUE_BYTES_MAX)
@@ -57,17 +56,17 @@ impl Known {
 }
 
 /// What the cache says of a key.
-pub(crate) enum Found {
-    Known(Arc<Known>),
-    /// It does not know the key. The right to fill it with what the engine has.
-    Unknown(Ticket),
+pub(crate) enum Lookup {
+    Hit(Arc<KeyState>),
+    /// With the right to fill in what the tables have.
+    Miss(Ticket),
 }
 
 #[derive(Debug, Clone)]
-struct ByBytes;
+struct ByteWeighter;
 
-impl Weighter<Key, Arc<Known>> for ByBytes {
-    fn weight(&self, key: &Key, known: &Arc<Known>) -> u64 {
+impl Weighter<Key, Arc<KeyState>> for ByteWeighter {
+    fn weight(&self, key: &Key, known: &Arc<KeyState>) -> u64 {
         // Large values leave again at once. They must not drive out all others before.
         let value = known.entry.as_ref().map_or(0, |cached| cached.value.len().min(VALUE_BYTES_MAX));
         (key.as_bytes().len() + value) as u64 + ENTRY_OVERHEAD_BYTES
@@ -76,19 +75,19 @@ impl Weighter<Key, Arc<Known>> for ByBytes {
 
 /// Pins what the engine does not have yet.
 #[derive(Debug, Clone)]
-struct Pinned(Arc<AtomicU64>);
+struct PinPolicy(Arc<AtomicU64>);
 
-impl Lifecycle<Key, Arc<Known>> for Pinned {
+impl Lifecycle<Key, Arc<KeyState>> for PinPolicy {
     type RequestState = ();
 
-    fn is_pinned(&self, _: &Key, known: &Arc<Known>) -> bool {
+    fn is_pinned(&self, _: &Key, known: &Arc<KeyState>) -> bool {
         known.record > self.0.load(Ordering::Acquire)
     }
 }
 
 /// The cache of one generation.
 pub(crate) struct EntryCache {
-    entries: Cache<Key, Arc<Known>, ByBytes, RandomState, Pinned>,
+    entries: Cache<Key, Arc<KeyState>, ByteWeighter, RandomState, PinPolicy>,
     gate: Gate<Mutex<u64>>,
     hasher: RandomState,
     /// Held by a write until all that it changed can be seen.
@@ -106,7 +105,7 @@ impl EntryCache {
         let items = usize::try_from(capacity_bytes / 1_024).unwrap_or(1);
         Self {
             shown: AtomicU64::new(written.load(Ordering::Acquire)),
-            entries: Cache::with(items, capacity_bytes, ByBytes, RandomState::default(), Pinned(written)),
+            entries: Cache::with(items, capacity_bytes, ByteWeighter, RandomState::default(), PinPolicy(written)),
             gate: Gate::new(STRIPES),
             hasher: RandomState::default(),
             writing: Mutex::new(()),
@@ -119,13 +118,13 @@ impl EntryCache {
     ///
     /// # Errors
     /// [`EngineError::WouldBlock`]: this tier does not tell.
-    pub(crate) fn find(&self, key: &Key, tier: ReadTier) -> Result<Found, EngineError> {
+    pub(crate) fn find(&self, key: &Key, tier: ReadTier) -> Result<Lookup, EngineError> {
         let mut ticket = None;
         loop {
             match self.entries.get(key) {
                 Some(known) if known.record <= self.shown.load(Ordering::Acquire) => {
                     self.hits.increment(1);
-                    return Ok(Found::Known(known));
+                    return Ok(Lookup::Hit(known));
                 }
                 // Others that were changed with it may not be here yet.
                 Some(_) if tier == ReadTier::Disk => drop(self.writing.lock()),
@@ -137,7 +136,7 @@ impl EntryCache {
                 }
                 // The ticket comes before the look after which the engine is read: a write in between is found here, or refuses the fill.
                 None => match ticket.take() {
-                    Some(ticket) => return Ok(Found::Unknown(ticket)),
+                    Some(ticket) => return Ok(Lookup::Miss(ticket)),
                     None => ticket = Some(self.gate.ticket(self.stripe(key))),
                 },
             }
@@ -152,18 +151,18 @@ impl EntryCache {
     /// Puts in what was read, unless the key may have been written since the ticket.
     pub(crate) fn fill(&self, ticket: &Ticket, key: &Key, header: Header, value: &Value) {
         if value.len() <= VALUE_BYTES_MAX {
-            let known = Known { record: 0, entry: Some(Cached { header, value: value.clone() }) };
+            let known = KeyState { record: 0, entry: Some(CachedEntry { header, value: value.clone() }) };
             self.gate.fill(ticket, || self.entries.insert(key.clone(), Arc::new(known)));
         }
     }
 
     /// Begins to put in what a record changed. All of it can be seen once the write is dropped.
-    pub(crate) fn begin_write(&self, record: u64) -> Write<'_> {
-        Write { cache: self, record, _turn: self.writing.lock() }
+    pub(crate) fn begin_write(&self, record: u64) -> CacheWrite<'_> {
+        CacheWrite { cache: self, record, _turn: self.writing.lock() }
     }
 
     /// Lets go of what the engine has now and is not worth its room.
-    pub(crate) fn release(&self, key: &Key, passing: &Arc<Known>) {
+    pub(crate) fn release(&self, key: &Key, passing: &Arc<KeyState>) {
         drop(self.entries.remove_if(key, |known| Arc::ptr_eq(known, passing)));
     }
 
@@ -179,27 +178,26 @@ impl EntryCache {
 }
 
 /// A write that is under way.
-pub(crate) struct Write<'a> {
+pub(crate) struct CacheWrite<'a> {
     cache: &'a EntryCache,
     record: u64,
     _turn: MutexGuard<'a, ()>,
 }
 
-impl Write<'_> {
+impl CacheWrite<'_> {
     /// Puts in what a key has now.
-    pub(crate) fn put(&self, key: &Key, entry: Option<(Header, &Value)>) -> Arc<Known> {
+    pub(crate) fn put(&self, key: &Key, entry: Option<(Header, &Value)>) -> Arc<KeyState> {
         let entry = entry.map(|(header, value)| {
-            // Copied: a short value may be a slice of a large request body, which it would keep alive.
-            let bytes = if value.len() <= VALUE_BYTES_MAX { Bytes::copy_from_slice(&value.bytes) } else { value.bytes.clone() };
-            Cached { header, value: Value::from_stored(bytes, value.media_type.clone()) }
+            // Copied: the bytes of a request keep its whole body alive, and its share of the memory budget.
+            CachedEntry { header, value: Value::from_stored(mapped::copy(&value.bytes), value.media_type.clone()) }
         });
-        let known = Arc::new(Known { record: self.record, entry });
+        let known = Arc::new(KeyState { record: self.record, entry });
         self.cache.gate.write(self.cache.stripe(key), || self.cache.entries.insert(key.clone(), Arc::clone(&known)));
         known
     }
 }
 
-impl Drop for Write<'_> {
+impl Drop for CacheWrite<'_> {
     fn drop(&mut self) {
         self.cache.shown.store(self.record, Ordering::Release);
     }

@@ -1,18 +1,18 @@
-//! Reading where RocksDB takes no writes: a page that it gave, and what waits to be written to it.
+//! Reading while the tables take no writes: the changes that wait are laid over what they give.
 
 use kvstore_types::{Entry, Key, Page, Projection, RangeQuery, Timestamp, limits::PAGE_ENTRIES_MAX};
 
-use super::{dirty::Latest, entry_cache::Known};
+use super::{entry_cache::KeyState, write_set::Overlay};
 
 /// The entry of a key that was changed, unless it is absent or has expired.
-pub(crate) fn live(key: &Key, known: &Known, projection: Projection, now: Timestamp) -> Option<Entry> {
+pub(crate) fn live(key: &Key, known: &KeyState, projection: Projection, now: Timestamp) -> Option<Entry> {
     let cached = known.entry.as_ref().filter(|cached| cached.header.is_live(now))?;
     let value = (projection == Projection::Full).then(|| cached.value.bytes.clone());
     Some(Entry { key: key.clone(), header: cached.header, media_type: cached.value.media_type.clone(), value })
 }
 
 /// Puts into a page what its keys have now.
-pub(crate) fn complete(page: &mut Page, latest: &Latest, scan: &RangeQuery, now: Timestamp) {
+pub(crate) fn complete(page: &mut Page, latest: &Overlay, scan: &RangeQuery, now: Timestamp) {
     let is_before = |one: &Key, other: &Key| if scan.reverse { one > other } else { one < other };
     let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
     // In the order of the scan, so that it ends where the page does.

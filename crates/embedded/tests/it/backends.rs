@@ -43,7 +43,8 @@ fn a_cluster_conforms_through_any_node() {
 #[test]
 fn the_memory_engine_conforms() {
     let report = conclude(engine::run_all(&|| EngineOf::fixture(EngineKind::Memory)));
-    for clause in ["E1", "E2", "E3"] {
+    // It has no files to make a checkpoint of (E3).
+    for clause in ["E1", "E2"] {
         assert!(!report.unproven().contains(&clause), "{clause} is proven");
     }
 }

@@ -13,7 +13,7 @@ use std::{
 use async_trait::async_trait;
 use kvstore_conformance::{Fixture, START, Stop, engine::EngineFixture};
 use kvstore_embedded::{EmbeddedConfig, Engine, open_embedded, open_engine, open_memory, open_memory_engine, open_memory_within};
-use kvstore_storage::{Budget, Checkpoint, ManualClock, MemoryPlan, OpenError, Store};
+use kvstore_storage::{Budget, Checkpoint, Clock, ManualClock, MemoryPlan, OpenError, Store};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
 
@@ -64,8 +64,12 @@ impl Fixture for Memory {
     }
 }
 
+type Open = fn(&EmbeddedConfig, Arc<dyn Clock>) -> Result<Arc<dyn Store>, OpenError>;
+
 /// The embedded store, in a directory that goes with the fixture.
 pub(crate) struct Embedded {
+    name: &'static str,
+    open: Open,
     crashes: AtomicUsize,
     reclaim_every: Option<Duration>,
     clock: Arc<ManualClock>,
@@ -76,7 +80,14 @@ pub(crate) struct Embedded {
 
 impl Embedded {
     pub(crate) fn fixture(reclaim_every: Option<Duration>) -> Arc<dyn Fixture> {
+        Self::fixture_on(if reclaim_every.is_some() { "embedded, reclaiming eagerly" } else { "embedded" }, open_embedded, reclaim_every)
+    }
+
+    /// The same on another storage engine.
+    pub(crate) fn fixture_on(name: &'static str, open: Open, reclaim_every: Option<Duration>) -> Arc<dyn Fixture> {
         Arc::new(Self {
+            name,
+            open,
             dir: TempDir::new().expect("a temporary directory"),
             crashes: AtomicUsize::new(0),
             reclaim_every,
@@ -94,8 +105,8 @@ impl Embedded {
         // The threads of a store that was shut down may hold its directory for a moment more.
         let opened = tokio::time::timeout(Duration::from_secs(30), async {
             loop {
-                let (config, clock) = (config.clone(), clock.clone());
-                match tokio::task::spawn_blocking(move || open_embedded(&config, clock)).await? {
+                let (open, config, clock) = (self.open, config.clone(), clock.clone());
+                match tokio::task::spawn_blocking(move || open(&config, clock)).await? {
                     Err(OpenError::InUse(_)) => kvstore_testkit::pause().await,
                     opened => return Ok(opened?),
                 }
@@ -108,7 +119,7 @@ impl Embedded {
 #[async_trait]
 impl Fixture for Embedded {
     fn name(&self) -> &str {
-        if self.reclaim_every.is_some() { "embedded, reclaiming eagerly" } else { "embedded" }
+        self.name
     }
 
     fn clock(&self) -> &ManualClock {
@@ -141,8 +152,7 @@ impl Fixture for Embedded {
         for file in checkpoint.files() {
             std::io::copy(&mut checkpoint.open(file)?, &mut fs::File::create(database.join(&file.name))?)?;
         }
-        fs::write(copy.join("CURRENT"), "db-000001\n")?;
-        fs::write(copy.join("IDENTITY"), "kvstore format 2\nid 00\n")?;
+        make_data_dir(&copy)?;
         Ok(Some(self.open(copy).await?))
     }
 
@@ -152,6 +162,12 @@ impl Fixture for Embedded {
         copy_dir(&self.data_dir(), &copy)?;
         Ok(Some(self.open(copy).await?))
     }
+}
+
+/// Makes a data directory of one that holds `db-000001`.
+fn make_data_dir(root: &Path) -> std::io::Result<()> {
+    fs::write(root.join("CURRENT"), "db-000001\n")?;
+    fs::write(root.join("IDENTITY"), "kvstore format 2\nid 00\n")
 }
 
 /// Waits until the store was let go of by all: reads that run on other threads hold it, and its directory, for a moment more.
@@ -218,6 +234,14 @@ impl EngineFixture for EngineOf {
 
     fn keeps(&self) -> bool {
         matches!(self.kind, EngineKind::Rocks)
+    }
+
+    fn open_checkpoint(&self, path: &Path) -> Result<Arc<dyn Engine>, Stop> {
+        let root = self.new_path();
+        fs::create_dir(&root)?;
+        fs::rename(path, root.join("db-000001"))?;
+        make_data_dir(&root)?;
+        Ok(open_engine(&config(&root, None))?)
     }
 
     fn new_path(&self) -> PathBuf {

@@ -1,6 +1,7 @@
 //! The tests of the embedded store and the cluster, in one binary: the conformance suite, damage, and random histories beside the specification.
 
 mod backends;
+mod btree_tables;
 mod change_feed;
 mod check;
 mod cluster;

@@ -168,6 +168,23 @@ fn only_the_embedded_store_and_the_benchmarks_peer_know_rocksdb() {
 }
 
 #[test]
+fn only_the_folder_rocksdb_names_the_crate() {
+    let (mut faults, mut inside) = (Vec::new(), 0);
+    for (path, source) in sources("src").into_iter().filter(|(path, _)| path.starts_with("crates/")) {
+        // The module of that name is imported by `use crate::`. Unit tests count too.
+        let statements = source.split(';').filter(|statement| !statement.contains("use crate::"));
+        let lines = statements.flat_map(str::lines).filter(|line| !line.trim_start().starts_with("//") && line.contains("rocksdb::"));
+        if path.starts_with("crates/embedded/src/rocksdb/") {
+            inside += lines.count();
+        } else {
+            faults.extend(lines.map(|line| format!("{path}: {line}")));
+        }
+    }
+    assert!(inside > 0, "the search is broken: rocksdb/ does name the crate");
+    none(faults, "everything else uses the trait Tables");
+}
+
+#[test]
 fn only_the_binary_and_the_tools_read_the_environment() {
     let mut faults = Vec::new();
     for (path, source) in sources("src") {
@@ -207,21 +224,14 @@ fn only_open_names_a_backend() {
     let mut faults = Vec::new();
     let mut opened = 0;
     for (path, source) in sources("src") {
-        let backend = [
-            "crates/embedded/src/rocksdb",
-            "crates/embedded/src/durable",
-            "crates/embedded/src/data_dir",
-            "crates/embedded/src/write_back",
-            "crates/embedded/src/memory",
-            "crates/postgres/src/database",
-        ]
-        .iter()
-        .any(|own| path.starts_with(own));
+        let backend = ["crates/embedded/src/rocksdb", "crates/embedded/src/memory", "crates/postgres/src/database"]
+            .iter()
+            .any(|own| path.starts_with(own));
         // The benchmark's peer is RocksDB itself, not our backend; unit tests may name what they want.
-        if backend || path.starts_with("tools/bench/") || path.ends_with("/tests.rs") {
+        if backend || path.starts_with("tools/bench/") || path.ends_with("/tests.rs") || path.contains("/tests/") {
             continue;
         }
-        for part in ["RocksEngine", "MemoryEngine", "PostgresStore", "rocksdb::", "memory::"] {
+        for part in ["RocksEngine", "RocksTables", "MemoryEngine", "PostgresStore", "rocksdb::", "memory::"] {
             let found = code_lines(&source, part).map(|(at, line)| format!("{path}:{at}: {line}"));
             if DEPLOYMENTS.iter().any(|folder| path == format!("{folder}/src/open.rs")) {
                 opened += found.count();
@@ -239,7 +249,9 @@ fn every_way_to_open_a_store_runs_the_suite() {
     let open = DEPLOYMENTS.map(|folder| read(&root().join(folder).join("src/open.rs"))).concat();
     let ways: Vec<_> = open
         .lines()
-        .filter_map(|line| line.trim().replace("pub async fn", "pub fn").strip_prefix("pub fn open_")?.split('(').next().map(str::to_owned))
+        .filter_map(|line| {
+            line.trim().replace("pub async fn", "pub fn").strip_prefix("pub fn open_")?.split(['(', '<']).next().map(str::to_owned)
+        })
         .collect();
     assert!(ways.len() >= 6, "open.rs opens {ways:?}");
     let tests: String =

@@ -1,6 +1,9 @@
 //! An engine under test: its fixture, the form of a case, and short words for what cases do.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use kvstore_embedded::{Engine, Proposal, ReadTier};
@@ -24,6 +27,9 @@ pub trait EngineFixture: Send + Sync + 'static {
 
     /// A path at which nothing is, on the disk that the engine uses; another one at each call.
     fn new_path(&self) -> PathBuf;
+
+    /// Opens another engine on a checkpoint, which it may move.
+    fn open_checkpoint(&self, path: &Path) -> Result<Arc<dyn Engine>, Stop>;
 }
 
 /// A case of the engine suite.
@@ -48,8 +54,9 @@ pub(super) use engine_cases;
 
 /// An engine under test, with short words for what cases do to it.
 pub(super) struct EngineBed {
-    pub(super) fixture: Arc<dyn EngineFixture>,
     pub(super) engine: Arc<dyn Engine>,
+    /// Last: it has the directory.
+    fixture: Arc<dyn EngineFixture>,
 }
 
 /// The time at which cases begin.
@@ -71,16 +78,33 @@ impl EngineBed {
         Self::on(fixture)
     }
 
+    pub(super) fn checkpoint(&self) -> Result<PathBuf, Stop> {
+        if !self.fixture.keeps() {
+            return Err(Stop::Skipped("the engine keeps nothing"));
+        }
+        let path = self.fixture.new_path();
+        self.engine.checkpoint(&path)?;
+        Ok(path)
+    }
+
+    pub(super) fn open_checkpoint(&self, path: &Path) -> Result<Self, Stop> {
+        Ok(Self { engine: self.fixture.open_checkpoint(path)?, fixture: Arc::clone(&self.fixture) })
+    }
+
+    pub(super) fn set_meta(&self, name: &str, value: &[u8]) -> Result<(), Stop> {
+        Ok(self.engine.set_stamp(self.engine.position().stamp, &[(name, value)])?)
+    }
+
     /// Applies a group of batches, each with its idempotency key if it has one.
-    pub(super) fn group(&self, batches: Vec<(Vec<Item>, Option<&str>)>, meta: &[(&str, &[u8])]) -> Result<Vec<Outcome>, Stop> {
+    pub(super) fn group(&self, batches: Vec<(Vec<Item>, Option<&str>)>) -> Result<Vec<Outcome>, Stop> {
         let group = batches.into_iter().map(|(items, key)| proposal(items, key)).collect::<Result<Vec<_>, _>>()?;
-        let outcomes = self.engine.apply(&group, START, meta)?;
+        let outcomes = self.engine.apply(&group, START)?;
         Ok(outcomes.into_iter().collect::<Result<_, _>>()?)
     }
 
     /// Applies one batch that must be applied.
     pub(super) fn apply(&self, items: Vec<Item>) -> Result<Applied, Stop> {
-        let outcome = self.group(vec![(items, None)], &[])?.pop().ok_or_else(|| Stop::Failed("no outcome".into()))?;
+        let outcome = self.group(vec![(items, None)])?.pop().ok_or_else(|| Stop::Failed("no outcome".into()))?;
         test_store::applied(outcome)
     }
 

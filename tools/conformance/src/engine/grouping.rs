@@ -18,8 +18,7 @@ engine_cases! {
     a_patch_is_made_of_what_its_group_left: ["E1", "C31"],
     a_repeat_within_a_group_gets_the_first_answer: ["E1", "C21"],
     a_group_leaves_its_position: ["E1", "C13", "C14"],
-    meta_changes_with_its_group: ["E2"],
-    a_group_without_batches_is_a_tick: ["E2", "C16"],
+    meta_changes_with_the_stamp: ["E2", "C16"],
     meta_is_there_after_reopening: ["E1", "E2", "C14"],
     old_headers_are_not_trusted: ["E1", "C10"],
     old_headers_are_not_trusted_however_much_came_after: ["E1", "C10"],
@@ -29,19 +28,16 @@ engine_cases! {
 
 fn a_group_is_evaluated_in_its_order(bed: EngineBed) -> Result<(), Stop> {
     let base = bed.put("base", "0")?.revision;
-    let outcomes = bed.group(
-        vec![
-            (vec![if_absent(put("a", "1"))], None),
-            (vec![if_absent(put("a", "2")), put("untouched", "2")], None),
-            (vec![at(Revision(base.0 + 1), put("a", pattern(5000)))], None),
-            (vec![if_present(delete("a"))], None),
-            (vec![delete("a")], None),
-            (vec![put("a", "3"), put("b", "3")], None),
-            (vec![at(base, put("base", "1"))], None),
-            (vec![at(base, put("base", "2"))], None),
-        ],
-        &[],
-    )?;
+    let outcomes = bed.group(vec![
+        (vec![if_absent(put("a", "1"))], None),
+        (vec![if_absent(put("a", "2")), put("untouched", "2")], None),
+        (vec![at(Revision(base.0 + 1), put("a", pattern(5000)))], None),
+        (vec![if_present(delete("a"))], None),
+        (vec![delete("a")], None),
+        (vec![put("a", "3"), put("b", "3")], None),
+        (vec![at(base, put("base", "1"))], None),
+        (vec![at(base, put("base", "2"))], None),
+    ])?;
     ensure_eq!(outcomes.len(), 8, "an outcome for each batch");
     let kind = |at: usize| applied(outcomes[at].clone()).map(|done| (done.revision.0 - base.0, done.items[0].kind));
     ensure_eq!(kind(0)?, (1, Kind::Created), "the first put");
@@ -81,7 +77,7 @@ fn a_patch_is_made_of_what_its_group_left(bed: EngineBed) -> Result<(), Stop> {
             document(),
             merge(r#"{"c":3}"#),
         ];
-        let outcomes = bed.group(group, &[])?;
+        let outcomes = bed.group(group)?;
         ensure_eq!(outcomes[5], absent, "a merge after a delete in round {round}");
         let merged = applied(outcomes[3].clone())?.values;
         ensure_eq!(merged.first().map(|(_, value)| &*value.bytes), Some(&br#"{"a":1,"b":2}"#[..]), "a merge after a put in round {round}");
@@ -92,16 +88,13 @@ fn a_patch_is_made_of_what_its_group_left(bed: EngineBed) -> Result<(), Stop> {
 }
 
 fn a_repeat_within_a_group_gets_the_first_answer(bed: EngineBed) -> Result<(), Stop> {
-    let outcomes = bed.group(
-        vec![
-            (vec![if_absent(put("a", "1"))], Some("once")),
-            (vec![if_absent(put("a", "1"))], Some("once")),
-            (vec![put("a", "2")], Some("once")),
-            (vec![if_present(put("none", "x"))], Some("later")),
-            (vec![put("none", "x")], Some("later")),
-        ],
-        &[],
-    )?;
+    let outcomes = bed.group(vec![
+        (vec![if_absent(put("a", "1"))], Some("once")),
+        (vec![if_absent(put("a", "1"))], Some("once")),
+        (vec![put("a", "2")], Some("once")),
+        (vec![if_present(put("none", "x"))], Some("later")),
+        (vec![put("none", "x")], Some("later")),
+    ])?;
     let (first, repeat) = (applied(outcomes[0].clone())?, applied(outcomes[1].clone())?);
     ensure!(!first.replayed && repeat.replayed, "the second is a repeat: {outcomes:?}");
     ensure_eq!((repeat.revision, repeat.stamp, &repeat.items), (first.revision, first.stamp, &first.items), "the repeat's answer");
@@ -116,13 +109,13 @@ fn a_group_leaves_its_position(bed: EngineBed) -> Result<(), Stop> {
     let mut last = bed.engine.position();
     ensure_eq!(last.revision, Revision(0), "the revision of a new engine");
     for round in 0..5 {
-        let outcomes = bed.group(vec![(vec![put("a", "1")], None), (vec![put("b", "1")], None), (vec![delete("c")], None)], &[])?;
+        let outcomes = bed.group(vec![(vec![put("a", "1")], None), (vec![put("b", "1")], None), (vec![delete("c")], None)])?;
         let done = applied(outcomes[1].clone())?;
         let position = bed.engine.position();
         ensure_eq!((position.revision, position.stamp), (done.revision, done.stamp), "the position after round {round}");
         ensure!(position.revision > last.revision && position.stamp > last.stamp, "it goes on: {position:?} after {last:?}");
         last = position;
-        bed.group(vec![(vec![if_absent(put("a", "1"))], None), (vec![delete("c")], None)], &[])?;
+        bed.group(vec![(vec![if_absent(put("a", "1"))], None), (vec![delete("c")], None)])?;
         ensure_eq!(bed.engine.position().revision, last.revision, "the revision after a group that changed nothing");
     }
     let bed = bed.reopen()?;
@@ -131,42 +124,33 @@ fn a_group_leaves_its_position(bed: EngineBed) -> Result<(), Stop> {
     Ok(())
 }
 
-fn meta_changes_with_its_group(bed: EngineBed) -> Result<(), Stop> {
-    ensure_eq!(bed.engine.meta("applied")?, None, "meta that no group carried");
-    bed.group(vec![(vec![put("a", "1")], None)], &[("applied", b"1"), ("members", b"\x00\xff")])?;
-    ensure_eq!(bed.engine.meta("applied")?.as_deref(), Some(&b"1"[..]), "meta of the first group");
-    bed.group(vec![(vec![put("a", "2")], None)], &[("applied", b"2")])?;
-    ensure_eq!(bed.engine.meta("applied")?.as_deref(), Some(&b"2"[..]), "meta of the second group");
-    ensure_eq!(bed.engine.meta("members")?.as_deref(), Some(&b"\x00\xff"[..]), "meta that the second group did not carry");
-    bed.group(vec![(vec![if_absent(put("a", "3"))], None)], &[("applied", b"3")])?;
-    ensure_eq!(bed.engine.meta("applied")?.as_deref(), Some(&b"3"[..]), "meta of a group that changed no key");
-    bed.group(vec![], &[("applied", b"4")])?;
-    ensure_eq!(bed.engine.meta("applied")?.as_deref(), Some(&b"4"[..]), "meta of a group without batches");
-    ensure_eq!(bed.contents()?.len(), 1, "entries: meta is none");
-    Ok(())
-}
-
-fn a_group_without_batches_is_a_tick(bed: EngineBed) -> Result<(), Stop> {
+fn meta_changes_with_the_stamp(bed: EngineBed) -> Result<(), Stop> {
+    ensure_eq!(bed.engine.meta("clock")?, None, "meta that was never set");
     let done = bed.apply(vec![put("a", "1")])?;
-    let at = done.stamp.plus_seconds(60);
-    bed.engine.apply(&[], at, &[("applied", b"1")])?;
+    let later = done.stamp.plus_seconds(60);
+    bed.engine.set_stamp(later, &[("clock", b"1"), ("members", b"\x00\xff")])?;
     let position = bed.engine.position();
-    ensure_eq!((position.revision, position.stamp), (done.revision, at), "the position after a tick");
-    bed.engine.apply(&[], START, &[("applied", b"2")])?;
-    ensure_eq!(bed.engine.position().stamp, at, "the stamp after a tick from the past");
+    ensure_eq!((position.revision, position.stamp), (done.revision, later), "the position with a later stamp");
+    ensure_eq!(bed.engine.meta("clock")?.as_deref(), Some(&b"1"[..]), "the first meta");
+    bed.engine.set_stamp(done.stamp, &[("clock", b"2")])?;
+    ensure_eq!(bed.engine.position().stamp, done.stamp, "a stamp that was set back");
+    ensure_eq!(bed.engine.meta("clock")?.as_deref(), Some(&b"2"[..]), "the second meta");
+    ensure_eq!(bed.engine.meta("members")?.as_deref(), Some(&b"\x00\xff"[..]), "meta that was not set again");
+    ensure_eq!(bed.contents()?.len(), 1, "entries: meta is none");
     Ok(())
 }
 
 fn meta_is_there_after_reopening(bed: EngineBed) -> Result<(), Stop> {
     let mut bed = bed;
     for round in 1..=3_u8 {
-        let done = applied(bed.group(vec![(vec![put("a", [round])], Some(&format!("once-{round}")))], &[("round", &[round])])?.remove(0))?;
+        let done = applied(bed.group(vec![(vec![put("a", [round])], Some(&format!("once-{round}")))])?.remove(0))?;
+        bed.set_meta("round", &[round])?;
         bed = bed.reopen()?;
         ensure_eq!(bed.engine.meta("round")?.as_deref(), Some(&[round][..]), "meta after reopening");
         ensure_eq!(bed.value("a")?.as_deref(), Some(&[round][..]), "the key of the same group");
         let position = bed.engine.position();
         ensure_eq!((position.revision, position.stamp), (done.revision, done.stamp), "the position of the same group");
-        let again = bed.group(vec![(vec![put("a", [round])], Some(&format!("once-{round}")))], &[])?.remove(0);
+        let again = bed.group(vec![(vec![put("a", [round])], Some(&format!("once-{round}")))])?.remove(0);
         ensure!(applied(again)?.replayed, "the record of the same group");
     }
     Ok(())
@@ -183,7 +167,7 @@ fn hinted(bed: &EngineBed, item: kvstore_types::Item) -> Result<Proposal, Stop> 
 }
 
 fn apply_one(bed: &EngineBed, proposal: Proposal) -> Result<Outcome, Stop> {
-    Ok(bed.engine.apply(&[proposal], START, &[])?.remove(0)?)
+    Ok(bed.engine.apply(&[proposal], START)?.remove(0)?)
 }
 
 fn old_headers_are_not_trusted(bed: EngineBed) -> Result<(), Stop> {
@@ -198,7 +182,7 @@ fn old_headers_are_not_trusted(bed: EngineBed) -> Result<(), Stop> {
 
     // The change since the hint is in the same group.
     let (first, second) = (hinted(&bed, put("b", "1"))?, hinted(&bed, if_absent(put("b", "2")))?);
-    let outcomes = bed.engine.apply(&[first, second], START, &[])?;
+    let outcomes = bed.engine.apply(&[first, second], START)?;
     let outcomes = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
     applied(outcomes[0].clone())?;
     refused(outcomes[1].clone())?;
@@ -226,7 +210,7 @@ fn reads_in_memory_agree_with_reads_from_disk(bed: EngineBed) -> Result<(), Stop
         for (number, size) in [0, 100, 4096, 4097, 30_000].into_iter().enumerate() {
             let name = format!("key-{number}");
             let item = if round % 5 == number { delete(&name) } else { put(&name, pattern(size + round)) };
-            bed.group(vec![(vec![item], None)], &[])?;
+            bed.group(vec![(vec![item], None)])?;
             let key = Key::new(&name)?;
             for projection in [Projection::Header, Projection::Full] {
                 let disk = bed.engine.get(&key, projection, START, ReadTier::Disk)?;
@@ -269,7 +253,7 @@ fn a_group_is_whole_to_readers(bed: EngineBed) -> Result<(), Stop> {
     for round in 0..300_u32 {
         // Four batches, one group: one write to every reader.
         let group = ["a", "b", "c", "d"].map(|key| (vec![put(key, round.to_string())], None)).to_vec();
-        written = bed.group(group, &[]).map(drop);
+        written = bed.group(group).map(drop);
         if written.is_err() {
             break;
         }

@@ -1,6 +1,6 @@
 //! Cases of C18 below a store: what is due, and what reclaiming may touch.
 
-use kvstore_embedded::{Proposal, ReadTier, Reclaimable};
+use kvstore_embedded::{ExpiredEntry, Proposal, ReadTier};
 use kvstore_storage::EngineError;
 use kvstore_types::{Kind, Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 
@@ -15,7 +15,6 @@ engine_cases! {
     expired_entries_are_due_oldest_first: ["C17", "C18"],
     several_entries_are_shown_as_the_last_write_found_them: ["C5", "C9", "C17"],
     reclaiming_removes_the_named_entries_alone: ["C18", "E1"],
-    meta_changes_with_a_reclaiming: ["E2"],
     reclaiming_uses_no_revision: ["C13", "C18"],
     a_reclaimed_key_starts_a_new_life: ["C12", "C13", "C18"],
     headers_from_before_a_reclaiming_are_not_trusted: ["C18", "E1"],
@@ -55,7 +54,7 @@ fn expired_entries_are_due_oldest_first(bed: EngineBed) -> Result<(), Stop> {
 fn several_entries_are_shown_as_the_last_write_found_them(bed: EngineBed) -> Result<(), Stop> {
     bed.apply(vec![put_ttl("lease", "x", 10)])?;
     let successor = proposal(vec![if_absent(delete("lease")), put("successor", "x")], None)?;
-    applied(bed.engine.apply(&[successor], later(11), &[])?.remove(0)?)?;
+    applied(bed.engine.apply(&[successor], later(11))?.remove(0)?)?;
     // A reader that took its time before that write, and its snapshot after.
     let page: Vec<_> = bed.contents()?.iter().map(|entry| entry.key.as_str().to_owned()).collect();
     ensure_eq!(page, vec!["successor".to_owned()], "what a page shows");
@@ -65,17 +64,8 @@ fn several_entries_are_shown_as_the_last_write_found_them(bed: EngineBed) -> Res
     Ok(())
 }
 
-fn reclaim(bed: &EngineBed, due: &[Reclaimable], now: Timestamp) -> Result<usize, Stop> {
-    Ok(bed.engine.reclaim(due, now, now, &[("reclaimed", b"here")])?.entries)
-}
-
-fn meta_changes_with_a_reclaiming(bed: EngineBed) -> Result<(), Stop> {
-    bed.apply(vec![put_ttl("key", "x", 10)])?;
-    ensure_eq!(bed.engine.meta("reclaimed")?, None, "meta before");
-    let due = bed.engine.due(None, later(11), 10)?;
-    ensure_eq!(reclaim(&bed, &due, later(11))?, 1, "entries that went");
-    ensure_eq!(bed.engine.meta("reclaimed")?.as_deref(), Some(&b"here"[..]), "meta of the reclaiming");
-    Ok(())
+fn reclaim(bed: &EngineBed, due: &[ExpiredEntry], now: Timestamp) -> Result<usize, Stop> {
+    Ok(bed.engine.reclaim(due, now, now)?.entries)
 }
 
 fn reclaiming_removes_the_named_entries_alone(bed: EngineBed) -> Result<(), Stop> {
@@ -84,13 +74,13 @@ fn reclaiming_removes_the_named_entries_alone(bed: EngineBed) -> Result<(), Stop
     let mut due: Vec<_> = bed.engine.due(None, later(11), 10)?.into_iter().filter(|due| due.key.as_str() != "left").collect();
     ensure_eq!(due.len(), 3, "due, less the one that stays");
     // One lives again since it was found due; one is named though it is not due; one never was.
-    let again = bed.engine.apply(&[proposal(vec![put("again", "y")], None)?], later(11), &[])?.remove(0)?;
+    let again = bed.engine.apply(&[proposal(vec![put("again", "y")], None)?], later(11))?.remove(0)?;
     applied(again)?;
-    due.push(Reclaimable { revision: bed.revision("live")?, ..due[0].clone() });
-    due.push(Reclaimable { key: kvstore_types::Key::new("never")?, ..due[0].clone() });
+    due.push(ExpiredEntry { revision: bed.revision("live")?, ..due[0].clone() });
+    due.push(ExpiredEntry { key: kvstore_types::Key::new("never")?, ..due[0].clone() });
     let live = bed.get("live")?.map(|entry| entry.header).ok_or_else(|| Stop::Failed("live is gone".into()))?;
     let expires_at = live.expires_at.unwrap_or_default();
-    due.push(Reclaimable { key: kvstore_types::Key::new("live")?, revision: live.revision, expires_at });
+    due.push(ExpiredEntry { key: kvstore_types::Key::new("live")?, revision: live.revision, expires_at });
     ensure_eq!(reclaim(&bed, &due, later(11))?, 2, "entries that went");
     // Before store time reached their expiry, readers still saw them; looking there shows what is stored.
     for (key, is_stored) in [("again", true), ("large", false), ("left", true), ("live", true), ("small", false)] {
@@ -136,7 +126,7 @@ fn headers_from_before_a_reclaiming_are_not_trusted(bed: EngineBed) -> Result<()
     };
     ensure_eq!(reclaim(&bed, &bed.engine.due(None, later(20), 10)?, later(20))?, 1, "entries that went");
     // Proposed at a time when the hinted entry would still live: store time says otherwise.
-    let outcomes = bed.engine.apply(&[Proposal { batch, headers: Some(prefetched) }], START, &[])?;
+    let outcomes = bed.engine.apply(&[Proposal { batch, headers: Some(prefetched) }], START)?;
     let done = applied(outcomes.into_iter().next().ok_or_else(|| Stop::Failed("no outcome".into()))??)?;
     ensure_eq!(done.items.iter().map(|item| item.kind).collect::<Vec<_>>(), vec![Kind::Created, Kind::Updated], "the kinds");
     ensure_eq!(bed.value("a")?.as_deref(), Some(&b"new"[..]), "the value");
@@ -145,13 +135,13 @@ fn headers_from_before_a_reclaiming_are_not_trusted(bed: EngineBed) -> Result<()
 
 fn records_that_count_are_not_reclaimed(bed: EngineBed) -> Result<(), Stop> {
     let once = || vec![put_ttl("a", "x", 10)];
-    let first = applied(bed.group(vec![(once(), Some("once"))], &[])?.remove(0))?;
+    let first = applied(bed.group(vec![(once(), Some("once"))])?.remove(0))?;
     let end = first.stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS);
     let just_before = Timestamp::from_micros(end.as_micros() - 10);
     reclaim(&bed, &bed.engine.due(None, just_before, 10)?, just_before)?;
-    ensure!(applied(bed.group(vec![(once(), Some("once"))], &[])?.remove(0))?.replayed, "a repeat after the entry was reclaimed");
+    ensure!(applied(bed.group(vec![(once(), Some("once"))])?.remove(0))?.replayed, "a repeat after the entry was reclaimed");
     reclaim(&bed, &[], end)?;
-    let again = applied(bed.group(vec![(once(), Some("once"))], &[])?.remove(0))?;
+    let again = applied(bed.group(vec![(once(), Some("once"))])?.remove(0))?;
     ensure!(!again.replayed, "a repeat after the record ended");
     Ok(())
 }
@@ -165,6 +155,6 @@ fn what_is_due_survives_a_reopening(bed: EngineBed) -> Result<(), Stop> {
     let bed = bed.reopen()?;
     ensure_eq!(due_keys(&bed, later(100), 10)?, Vec::<String>::new(), "due after reclaiming and reopening");
     ensure_eq!(bed.contents()?.len(), 1, "what is stored");
-    refused(bed.group(vec![(vec![if_present(put("a", "1"))], None)], &[])?.remove(0))?;
+    refused(bed.group(vec![(vec![if_present(put("a", "1"))], None)])?.remove(0))?;
     Ok(())
 }

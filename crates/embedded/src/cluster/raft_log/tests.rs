@@ -20,8 +20,8 @@ use crate::{
         state_machine::StateMachine,
     },
     config::EmbeddedConfig,
-    durable::RocksEngine,
     log::change_feed::ChangeFeed,
+    rocksdb::RocksEngine,
 };
 
 const IDENTITY: &str = "0123456789abcdef0123456789abcdef";

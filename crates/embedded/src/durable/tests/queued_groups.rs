@@ -81,8 +81,8 @@ fn compare(engine: &RocksEngine, specification: &MemoryEngine, said: Said) -> Re
         if said == Said::AsOfNow {
             group.iter_mut().filter_map(|proposal| proposal.headers.as_mut()).for_each(|headers| headers.as_of = last);
         }
-        let expected = specification.apply(&group, now, &[]).expect("the specification writes");
-        let found = engine.apply(&group, now, &[]).expect("the engine writes");
+        let expected = specification.apply(&group, now).expect("the specification writes");
+        let found = engine.apply(&group, now).expect("the engine writes");
         for (found, expected) in found.into_iter().zip(expected) {
             let (found, expected) = (found.expect("an outcome"), expected.expect("an outcome"));
             if found != expected {

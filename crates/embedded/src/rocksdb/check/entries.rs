@@ -3,7 +3,10 @@
 use kvstore_types::Key;
 
 use super::Check;
-use crate::rocksdb::layout::{ENTRIES, Placement, Record};
+use crate::{
+    rocksdb::families::ENTRIES,
+    tables::layout::{Placement, Record},
+};
 
 impl Check<'_> {
     pub(super) fn entries(&mut self) {

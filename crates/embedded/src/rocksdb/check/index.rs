@@ -3,7 +3,10 @@
 use kvstore_types::Key;
 
 use super::{Check, Owner, read_options};
-use crate::rocksdb::layout::{ENTRIES, EXPIRY, Placement, Record, decode_expiry, expiry_key, parse_expiry_key};
+use crate::{
+    rocksdb::families::{ENTRIES, EXPIRY},
+    tables::layout::{Placement, Record, decode_expiry, expiry_key, parse_expiry_key},
+};
 
 impl Check<'_> {
     pub(super) fn expiry(&mut self) {

@@ -19,20 +19,31 @@ use kvstore_types::{Header, Key, Revision, Timestamp};
 use rocksdb::{ColumnFamily, DB, Options, ReadOptions};
 
 use super::{
+    families::{ENTRIES, FAMILIES, META, property_sum},
     format_1,
-    layout::{ENTRIES, FAMILIES, META, META_PREFIX, POSITION, Record},
-    read_only::{ReadOnly, look_into},
+    tables::RocksTables,
 };
 use crate::{
-    clock_discipline::{SAVED, Saved},
+    clock_discipline::{ClockRecord, SAVED},
     cluster::{RAFT, check_log, entry_id},
-    data_dir::data_directory,
+    data_dir::{data_directory, format_1_mark},
+    durable::{
+        database::{stored_meta, stored_tip},
+        read_only::ReadOnlyDatabase,
+    },
     limits::CHECK_MEMORY_MB,
     log::{commit_record::CommitRecord, wal::mark::Marked},
+    tables::{
+        Tables as _,
+        layout::{META_PREFIX, POSITION, Record},
+    },
 };
 
-/// Checks a data directory that no process uses.
-pub(crate) fn check_data_dir(root: &Path, observer: &mut dyn CheckObserver) -> Result<Checked, OpenError> {
+/// Reads everything in a data directory that no process uses, and changes nothing. Damage is a finding, not an error. Blocks.
+///
+/// # Errors
+/// The directory is in use, not ours, or of a newer version.
+pub fn check_embedded(root: &Path, observer: &mut dyn CheckObserver) -> Result<Checked, OpenError> {
     let look = data_directory::look(root)?;
     if let Some(database) = &look.database {
         if root.join(RAFT).exists() {
@@ -42,7 +53,7 @@ pub(crate) fn check_data_dir(root: &Path, observer: &mut dyn CheckObserver) -> R
         }
         let marked = Marked::read(root, &look.identity, database);
         if let Err(reason) = &marked
-            && !format_1::is_marked(database, &look.identity)
+            && format_1_mark::acknowledged(database, &look.identity).is_none()
         {
             observer.note(format!("{reason}, so it can't be told whether acknowledged writes are missing at the end"));
         }
@@ -55,8 +66,8 @@ pub(crate) fn check_data_dir(root: &Path, observer: &mut dyn CheckObserver) -> R
 /// Checks the log that a node shares with the others of its cluster.
 fn check_cluster_log(root: &Path, identity: &str, database: &Path, checked: &mut Checked, observer: &mut dyn CheckObserver) {
     // A database that can't be opened is a finding already.
-    let Ok(applied) = look_into(database, SAVED).map(|(applied, _)| entry_id(applied)) else { return };
-    match check_log(&root.join(RAFT), identity, applied.as_ref()) {
+    let Ok(Ok(tip)) = RocksTables::open_read_only(database, CHECK_MEMORY_MB).map(|tables| stored_tip(&tables)) else { return };
+    match check_log(&root.join(RAFT), identity, entry_id(tip.record).as_ref()) {
         Ok(entries) => checked.items += entries,
         Err(error) => {
             checked.findings += 1;
@@ -65,15 +76,15 @@ fn check_cluster_log(root: &Path, identity: &str, database: &Path, checked: &mut
     }
 }
 
-/// Checks a database, with this much memory.
-pub(crate) fn check_database(path: &Path, memory_mb: u64, observer: &mut dyn CheckObserver) -> Checked {
+/// The same for a database that lies in this directory, such as a checkpoint, with this much memory in MiB.
+pub fn check_database(path: &Path, memory_mb: u64, observer: &mut dyn CheckObserver) -> Checked {
     check_until(path, "", None, memory_mb, observer)
 }
 
 /// Checks a database that must go as far as its mark says.
 fn check_until(path: &Path, identity: &str, marked: Option<&Marked>, memory_mb: u64, observer: &mut dyn CheckObserver) -> Checked {
     let mut checked = Checked::default();
-    let opened = ReadOnly::open(path, identity, memory_mb).and_then(|opened| {
+    let opened = ReadOnlyDatabase::<RocksTables>::open(path, identity, memory_mb).and_then(|opened| {
         let families = DB::list_cf(&Options::default(), path).map_err(super::errors::open_error)?;
         Ok((opened, families))
     });
@@ -87,7 +98,7 @@ fn check_until(path: &Path, identity: &str, marked: Option<&Marked>, memory_mb: 
         }
     };
     let mut check = Check {
-        db: &opened.db,
+        db: &opened.tables.db,
         observer,
         checked,
         progress: CheckProgress::default(),
@@ -95,10 +106,10 @@ fn check_until(path: &Path, identity: &str, marked: Option<&Marked>, memory_mb: 
         apart: 0,
         expiring: 0,
         // Without a position that can be read, that is the finding.
-        is_of_format_1: format_1::is_stored(&opened.db).unwrap_or_default(),
+        is_of_format_1: format_1::is_stored(&opened.tables.db).unwrap_or_default(),
     };
     check.families(&families);
-    check.position(&opened);
+    check.position(&opened.tables);
     check.log(&opened, marked);
     check.first_log(path, identity);
     check.meta();
@@ -151,7 +162,7 @@ impl<'a> Check<'a> {
     }
 
     /// The log that a start would replay: whether it is whole, and goes as far as acknowledged writes did.
-    fn log(&mut self, opened: &ReadOnly, marked: Option<&Marked>) {
+    fn log(&mut self, opened: &ReadOnlyDatabase<RocksTables>, marked: Option<&Marked>) {
         // A position that can't be read is a finding of its own.
         let Ok(end) = opened.reached() else { return };
         match (marked.and_then(|marked| marked.missing(end)), opened.log.damage()) {
@@ -182,10 +193,10 @@ impl<'a> Check<'a> {
     /// RocksDB's log in a database of format 1.
     fn first_log(&mut self, database: &Path, store: &str) {
         match format_1::look(database, store, self.db.latest_sequence_number()) {
-            Ok(format_1::Unrecovered { missing: Some(missing), .. }) => {
+            Ok(format_1::LogRemainder { missing: Some(missing), .. }) => {
                 self.finding("the log", None, format!("acknowledged writes are missing: {missing}"));
             }
-            Ok(format_1::Unrecovered { missing: None, torn }) => torn.iter().for_each(|torn| {
+            Ok(format_1::LogRemainder { missing: None, torn }) => torn.iter().for_each(|torn| {
                 self.observer.note(format!(
                     "the log ends in a write that was cut off, as a crash leaves it before it is acknowledged; the next start sets it aside: \
                      {} from offset {} on",
@@ -197,20 +208,18 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Families that are missing keep the database from opening; here are those that nobody knows.
+    /// Families that are missing keep the database from opening; here are the unknown ones.
     fn families(&mut self, found: &[String]) {
         for name in found.iter().filter(|name| !FAMILIES.contains(&name.as_str())) {
             self.finding(name, None, "this version knows no such column family");
         }
-        let records =
-            FAMILIES.iter().filter_map(|name| self.db.property_int_value_cf(self.family(name)?, "rocksdb.estimate-num-keys").ok()?);
-        self.progress.items_expected = records.sum();
+        self.progress.items_expected = property_sum(self.db, "rocksdb.estimate-num-keys");
     }
 
-    fn position(&mut self, opened: &ReadOnly) {
-        match opened.tip().map(|tip| tip.position) {
+    fn position(&mut self, tables: &RocksTables) {
+        match stored_tip(tables).map(|tip| tip.position) {
             Ok(position) if position != Position::default() => {
-                self.limit = Position { stamp: position.stamp.max(self.latest_stamp()), ..position };
+                self.limit = Position { stamp: position.stamp.max(latest_stamp(tables)), ..position };
             }
             Ok(_) => {
                 let mut entries = self.iterator(ENTRIES);
@@ -223,12 +232,6 @@ impl<'a> Check<'a> {
             }
             Err(error) => self.finding(META, Some(POSITION), error.to_string()),
         }
-    }
-
-    /// The latest stamp that was given before store time went back, if it ever did.
-    fn latest_stamp(&self) -> Timestamp {
-        let stored = self.family(META).and_then(|meta| self.db.get_cf(meta, [META_PREFIX, SAVED].concat()).ok()?);
-        stored.and_then(|bytes| Saved::decode(&bytes).ok()).unwrap_or_default().latest
     }
 
     fn meta(&mut self) {
@@ -255,6 +258,11 @@ impl<'a> Check<'a> {
             self.finding(place, Some(key), format!("it has revision {revision}; the store has given those from 1 to {last}"));
         }
     }
+}
+
+/// The latest stamp that was given before store time went back, if it ever did.
+fn latest_stamp(tables: &RocksTables) -> Timestamp {
+    stored_meta(tables, SAVED).ok().flatten().and_then(|bytes| ClockRecord::decode(&bytes).ok()).unwrap_or_default().latest
 }
 
 fn read_options() -> ReadOptions {

@@ -3,7 +3,10 @@
 use kvstore_types::{IdempotencyKey, IdempotencyRecord};
 
 use super::{Check, read_options};
-use crate::rocksdb::layout::{QUEUE, RECORD, REQUESTS, parse_queue_key, queue_key, record_key};
+use crate::{
+    rocksdb::families::REQUESTS,
+    tables::layout::{QUEUE, RECORD, parse_queue_key, queue_key, record_key},
+};
 
 impl Check<'_> {
     pub(super) fn requests(&mut self) {

@@ -3,7 +3,10 @@
 use kvstore_types::Key;
 
 use super::{Check, Owner, read_options};
-use crate::rocksdb::layout::{ENTRIES, Placement, Record, VALUES, parse_value_key, value_key};
+use crate::{
+    rocksdb::families::{ENTRIES, VALUES},
+    tables::layout::{Placement, Record, parse_value_key, value_key},
+};
 
 impl Check<'_> {
     pub(super) fn values(&mut self) {

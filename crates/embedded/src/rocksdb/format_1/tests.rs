@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kvstore_storage::{Budget, CheckObserver, CheckProgress, Finding, MemoryPlan, OpenError};
+use kvstore_storage::{CheckObserver, CheckProgress, Finding, MemoryPlan, OpenError};
 use kvstore_types::{
     Header, IdempotencyKey, IdempotencyRecord, Projection, RequestHash, Revision, Timestamp, Value, encoding::Writer as _,
 };
@@ -14,17 +14,17 @@ use tempfile::TempDir;
 
 use super::{
     super::{
-        check_data_dir,
-        layout::{ENTRIES, EXPIRY, FAMILIES, META, POSITION, REQUESTS, Record, VALUES, expiry_key, queue_key, record_key, value_key},
-        options::{Shared, TableFiles},
+        RocksEngine, check_embedded,
+        families::{ENTRIES, EXPIRY, FAMILIES, META, REQUESTS, VALUES, family},
+        options::{Resources, TableFiles},
     },
     log,
 };
 use crate::{
-    config::{ChangesKept, EmbeddedConfig},
-    durable::{RocksEngine, database::family},
+    config::EmbeddedConfig,
     engine::{Engine as _, ReadTier},
     limits::RESTORED_REVISIONS_SKIPPED,
+    tables::layout::{POSITION, Record, expiry_key, queue_key, record_key, value_key},
 };
 
 const BEGIN: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
@@ -57,11 +57,10 @@ impl Written {
         let dir = TempDir::new().expect("a directory");
         fs::write(dir.path().join("IDENTITY"), format!("kvstore format 1\n{ID}")).expect("written");
         fs::write(dir.path().join("CURRENT"), "db-000001\n").expect("written");
-        let shared =
-            Shared::new(MemoryPlan::from_mb(64), TableFiles::default(), Budget::default(), ChangesKept::default()).expect("options");
-        let mut options = shared.options.clone();
+        let resources = Resources::new(MemoryPlan::from_mb(64), TableFiles::default()).expect("options");
+        let mut options = resources.options.clone();
         options.set_atomic_flush(false);
-        let db = DB::open_cf_descriptors(&options, dir.path().join("db-000001"), shared.families()).expect("a new database");
+        let db = DB::open_cf_descriptors(&options, dir.path().join("db-000001"), resources.families()).expect("a new database");
         let mut store = Self { dir, db, writes: 0 };
         (0..writes).for_each(|_| store.write());
         store
@@ -232,7 +231,7 @@ impl CheckObserver for Findings {
 
 fn check(root: &Path) -> Vec<String> {
     let mut findings = Findings::default();
-    check_data_dir(root, &mut findings).expect("nobody uses it");
+    check_embedded(root, &mut findings).expect("nobody uses it");
     findings.0
 }
 
@@ -260,8 +259,8 @@ fn a_migration_that_was_cut_short_is_finished() {
     killed.assert_opens_with(20, "before the log was replayed");
     let killed = written.killed();
     fs::write(killed.dir.path().join("IDENTITY"), format!("kvstore format 2\n{ID}")).expect("written");
-    let shared = Shared::new(MemoryPlan::from_mb(64), TableFiles::default(), Budget::default(), ChangesKept::default()).expect("options");
-    let db = DB::open_cf_descriptors(&shared.options, killed.database(), shared.families()).expect("it can be opened");
+    let resources = Resources::new(MemoryPlan::from_mb(64), TableFiles::default()).expect("options");
+    let db = DB::open_cf_descriptors(&resources.options, killed.database(), resources.families()).expect("it can be opened");
     let expiry = family(&db, EXPIRY).expect("a family");
     for number in [2, 4, 6] {
         let indexed = expiry_key(&key(number), Revision(number), header(number).expires_at.expect("it expires"));
@@ -304,9 +303,9 @@ fn a_log_with_records_behind_damage_is_refused() {
         killed.damage_log(0, damage);
         killed.assert_is_refused(what);
         let recovered = {
-            let shared =
-                Shared::new(MemoryPlan::from_mb(64), TableFiles::default(), Budget::default(), ChangesKept::default()).expect("options");
-            let db = DB::open_cf_descriptors_read_only(&shared.options, killed.database(), shared.families(), false).expect("readable");
+            let resources = Resources::new(MemoryPlan::from_mb(64), TableFiles::default()).expect("options");
+            let db =
+                DB::open_cf_descriptors_read_only(&resources.options, killed.database(), resources.families(), false).expect("readable");
             (1..=31).filter(|number| db.get(key(*number)).expect("readable").is_some()).count() as u64
         };
         assert!(recovered < 31, "{what}: nothing is lost");

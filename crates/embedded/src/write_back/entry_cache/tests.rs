@@ -215,10 +215,10 @@ fn what_is_not_written_back_stays_however_much_comes() {
         write(&cache, key, number, &value);
     }
     for key in keys("read").take(5_000) {
-        let Ok(Found::Unknown(ticket)) = cache.find(&key, ReadTier::Disk) else { panic!("nobody wrote it") };
+        let Ok(Lookup::Miss(ticket)) = cache.find(&key, ReadTier::Disk) else { panic!("nobody wrote it") };
         cache.fill(&ticket, &key, header(0), &value);
     }
-    let there = unwritten.iter().filter(|key| matches!(cache.find(key, ReadTier::Cache), Ok(Found::Known(_)))).count();
+    let there = unwritten.iter().filter(|key| matches!(cache.find(key, ReadTier::Cache), Ok(Lookup::Hit(_)))).count();
     assert_eq!(there, unwritten.len());
     written.store(unwritten.len() as u64, Ordering::Release);
     for key in keys("more").take(5_000) {
@@ -236,10 +236,10 @@ fn what_one_record_changed_is_seen_at_once() {
     under_way.put(&one, Some((header(1), &value)));
     assert!(matches!(cache.find(&one, ReadTier::Memory), Err(EngineError::WouldBlock)), "the other key is not there yet");
     std::thread::scope(|scope| {
-        let reader = scope.spawn(|| cache.find(&one, ReadTier::Disk).is_ok_and(|found| matches!(found, Found::Known(_))));
+        let reader = scope.spawn(|| cache.find(&one, ReadTier::Disk).is_ok_and(|found| matches!(found, Lookup::Hit(_))));
         under_way.put(&other, Some((header(1), &value)));
         drop(under_way);
         assert!(reader.join().unwrap(), "it is read once the write has ended");
     });
-    assert!(matches!(cache.find(&other, ReadTier::Cache), Ok(Found::Known(_))));
+    assert!(matches!(cache.find(&other, ReadTier::Cache), Ok(Lookup::Hit(_))));
 }

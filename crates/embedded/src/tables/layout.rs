@@ -1,12 +1,12 @@
-//! How data lies in RocksDB: the column families, their keys, and the records with their format bytes.
+//! The layout of data in the tables: their keys, and the records with their format bytes. It is the same for every engine.
 //!
-//! | family | key | value |
+//! | table | key | value |
 //! |---|---|---|
-//! | `default` | the key | an entry's record |
+//! | `entries` | the key | an entry's record |
 //! | `values` | key, 0, revision | a value too large to lie in its record |
 //! | `expiry` | expiry time, revision, key | where the value lies |
 //! | `requests` | `k` + idempotency key; `q` + stamp + idempotency key | a request's record; the bytes that both take |
-//! | `meta` | a name | the position with the last record of the log; what groups carried |
+//! | `meta` | a name | the position with the last record of the log; the clock's and the cluster's state |
 //!
 //! Numbers in keys are big-endian, so that byte order is their order. Keys hold no zero byte, so `key, 0` is no prefix of another.
 
@@ -18,17 +18,24 @@ use kvstore_types::{
 
 use crate::log::{commit_record::is_out_of_line, wal::RecordId};
 
-pub(crate) const ENTRIES: &str = "default";
-pub(crate) const VALUES: &str = "values";
-pub(crate) const EXPIRY: &str = "expiry";
-pub(crate) const REQUESTS: &str = "requests";
-pub(crate) const META: &str = "meta";
-/// All column families.
-pub(crate) const FAMILIES: [&str; 5] = [ENTRIES, VALUES, EXPIRY, REQUESTS, META];
+/// The tables of a database. What they hold is not the engine's concern.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Table {
+    /// Read by key, and scanned in both directions. Values have 4 KiB or so at most.
+    Entries,
+    /// Read by key. Values may have many MiB.
+    Values,
+    /// Scanned from the front, and deleted there.
+    Expiry,
+    /// Read by key, mostly one that is absent, and scanned.
+    Requests,
+    /// A few small rows, one of which changes with each write.
+    Meta,
+}
 
 /// The key in `meta` under which the position lies.
 pub(crate) const POSITION: &[u8] = b"position";
-/// What precedes a group's own names in `meta`.
+/// What precedes all other names in `meta`.
 pub(crate) const META_PREFIX: &str = "group:";
 
 const RECORD_FORMAT: u8 = 1;
@@ -117,6 +124,15 @@ pub(crate) const RECORD: u8 = b'k';
 /// Before its place in the queue by age.
 pub(crate) const QUEUE: u8 = b'q';
 
+pub(crate) fn meta_key(name: &str) -> Vec<u8> {
+    [META_PREFIX, name].concat().into_bytes()
+}
+
+/// The first key after this one.
+pub(crate) fn key_after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
 pub(crate) fn record_key(key: &str) -> Vec<u8> {
     [&[RECORD], key.as_bytes()].concat()
 }
@@ -149,6 +165,11 @@ pub(crate) fn expiry_key(key: &Key, revision: Revision, expires_at: Timestamp) -
     [&expires_at.as_micros().to_be_bytes(), &revision.0.to_be_bytes(), key.as_bytes()].concat()
 }
 
+/// The bound in that index between what has expired at this time and what has not.
+pub(crate) fn first_expiry_key_after(time: Timestamp) -> Vec<u8> {
+    time.next().as_micros().to_be_bytes().to_vec()
+}
+
 /// The expiry time, revision and key of an entry in the index by expiry.
 pub(crate) fn parse_expiry_key(bytes: &[u8]) -> Result<(Timestamp, Revision, Key), DecodeError> {
     let (time, rest) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
@@ -172,7 +193,7 @@ pub(crate) const fn decode_expiry(bytes: &[u8]) -> Result<Placement, DecodeError
     }
 }
 
-/// Where a state stands.
+/// How far a state has got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Tip {
     pub(crate) position: Position,

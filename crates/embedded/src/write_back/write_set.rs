@@ -1,54 +1,69 @@
-//! What the log has and RocksDB does not have yet. A key that changed several times in it is written once.
+//! `WriteSet`: changes that the log has and the tables lack, and their queue. A key that changed several times in a set is written once.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use kvstore_types::Key;
+use foldhash::HashMap;
+use kvstore_types::{IdempotencyKey, Key};
 
-use super::entry_cache::Known;
+use super::entry_cache::KeyState;
 use crate::{
     log::commit_record::{CommitRecord, KeyChange, RequestChange, Stored},
-    rocksdb::layout::Tip,
+    tables::layout::Tip,
 };
 
 /// What a change takes beside its key and value, about.
 const CHANGE_OVERHEAD_BYTES: usize = 200;
 
 /// What keys have now, by their order.
-pub(crate) type Latest = BTreeMap<Key, Arc<Known>>;
+pub(crate) type Overlay = BTreeMap<Key, Arc<KeyState>>;
 
 /// What records of the log changed, one after the other.
 #[derive(Default)]
-pub(crate) struct Dirty {
+pub struct WriteSet {
     /// In the order of the records.
     keys: Vec<DirtyKey>,
-    pub(crate) requests: Vec<RequestChange>,
-    pub(crate) meta: Vec<(String, Vec<u8>)>,
-    /// Where the state stands with them; `None` where there is no record.
+    pub(super) requests: Vec<RequestChange>,
+    /// The index in `requests` of the last change of each key.
+    last_requests: HashMap<IdempotencyKey, usize>,
+    pub(super) meta: Vec<(String, Vec<u8>)>,
+    /// The state after them; `None` for an empty set.
     pub(crate) tip: Option<Tip>,
-    /// The memory that they take, about.
-    pub(crate) bytes: usize,
+    bytes: usize,
 }
 
 /// What became of a key.
 pub(crate) struct DirtyKey {
     pub(crate) key: Key,
-    /// What RocksDB has of it, if this is its first change.
+    /// What the tables have of it, if this is its first change.
     pub(crate) before: Option<Stored>,
-    pub(crate) now: Arc<Known>,
+    pub(crate) now: Arc<KeyState>,
 }
 
-impl Dirty {
+impl WriteSet {
+    /// The memory that it takes, about; its rows take less.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Adds what a record changed beside the keys.
     pub(crate) fn add_record(&mut self, record: &CommitRecord, tip: Tip) {
         self.keys.reserve(record.keys.len());
-        self.requests.extend_from_slice(&record.requests);
+        for change in &record.requests {
+            let (RequestChange::Kept { key, .. } | RequestChange::Forgotten { key, .. }) = change;
+            if let RequestChange::Kept { record, .. } = change {
+                self.bytes += size_of_val(record.items.as_slice()) + record.memo.len();
+            }
+            self.last_requests.insert(key.clone(), self.requests.len());
+            self.requests.push(change.clone());
+        }
         self.meta.extend_from_slice(&record.meta);
         self.bytes += CHANGE_OVERHEAD_BYTES * (1 + record.requests.len());
         self.tip = Some(tip);
     }
 
     /// Adds the next change of a key.
-    pub(crate) fn add_key(&mut self, KeyChange { key, before, .. }: &KeyChange, now: Arc<Known>) {
+    pub(crate) fn add_key(&mut self, KeyChange { key, before, .. }: &KeyChange, now: Arc<KeyState>) {
         let value = now.entry.as_ref().map_or(0, |cached| cached.value.len());
         self.bytes += CHANGE_OVERHEAD_BYTES + key.as_bytes().len() + value;
         self.keys.push(DirtyKey { key: key.clone(), before: *before, now });
@@ -67,13 +82,8 @@ impl Dirty {
     }
 
     /// Keys with what need not stay in memory once it is written.
-    pub(crate) fn passing(&self) -> impl Iterator<Item = (&Key, &Arc<Known>)> {
+    pub(crate) fn passing(&self) -> impl Iterator<Item = (&Key, &Arc<KeyState>)> {
         self.keys.iter().filter(|change| change.now.is_passing()).map(|change| (&change.key, &change.now))
-    }
-
-    /// What the keys have now.
-    fn add_to(&self, latest: &mut Latest) {
-        latest.extend(self.keys.iter().map(|change| (change.key.clone(), Arc::clone(&change.now))));
     }
 
     /// How many bytes all keys begin with.
@@ -102,8 +112,8 @@ pub(crate) enum Fill {
 #[derive(Default)]
 pub(crate) struct DirtyQueue {
     /// What a write that is under way, or failed, has taken.
-    taken: Option<Arc<Dirty>>,
-    pub(crate) next: Dirty,
+    taken: Option<Arc<WriteSet>>,
+    pub(crate) next: WriteSet,
 }
 
 impl DirtyQueue {
@@ -116,36 +126,43 @@ impl DirtyQueue {
     }
 
     /// What is being written, or could not be.
-    pub(crate) fn taken(&mut self) -> Option<Arc<Dirty>> {
+    pub(crate) fn taken(&mut self) -> Option<Arc<WriteSet>> {
         self.taken.clone()
     }
 
     /// What is to be written next. It stays here until `written`.
-    pub(crate) fn take(&mut self) -> Option<Arc<Dirty>> {
+    pub(crate) fn take(&mut self) -> Option<Arc<WriteSet>> {
         if self.taken.is_none() && self.next.tip.is_some() {
             self.taken = Some(Arc::new(std::mem::take(&mut self.next)));
         }
         self.taken.clone()
     }
 
-    /// What was taken is in RocksDB.
+    /// What was taken is in the tables.
     pub(crate) fn written(&mut self) {
         self.taken = None;
     }
 
-    /// What the keys have now that changed.
-    pub(crate) fn latest(&self) -> Latest {
-        let mut latest = Latest::new();
-        for dirty in self.taken.as_deref().into_iter().chain([&self.next]) {
-            dirty.add_to(&mut latest);
-        }
-        latest
+    /// The present state of the keys that changed.
+    pub(crate) fn overlay(&self) -> Overlay {
+        let mut overlay = Overlay::new();
+        overlay.extend(self.sets().flat_map(|set| &set.keys).map(|change| (change.key.clone(), Arc::clone(&change.now))));
+        overlay
     }
 
-    /// The last value that was carried under a name.
+    /// The last value that was stored under a name.
     pub(crate) fn meta(&self, name: &str) -> Option<&[u8]> {
-        let mut carried = self.taken.iter().flat_map(|taken| &taken.meta).chain(&self.next.meta);
-        carried.rfind(|(of, _)| of == name).map(|(_, value)| value.as_slice())
+        self.sets().flat_map(|set| &set.meta).rfind(|(of, _)| of == name).map(|(_, value)| value.as_slice())
+    }
+
+    /// The last change of an idempotency record.
+    pub(crate) fn request(&self, key: &IdempotencyKey) -> Option<&RequestChange> {
+        self.sets().rev().find_map(|set| set.requests.get(*set.last_requests.get(key)?))
+    }
+
+    /// Oldest first.
+    fn sets(&self) -> impl DoubleEndedIterator<Item = &WriteSet> {
+        self.taken.as_deref().into_iter().chain([&self.next])
     }
 }
 
@@ -167,7 +184,7 @@ mod tests {
     fn keys_are_sorted_and_each_is_written_once() {
         let behind = ["", "a", "b", "ab", "12345678", "123456789", "12345678é", "1234567", "12345679", "é", "ab"];
         for prefix in ["", "user:", "a prefix of more than eight bytes/"] {
-            let mut dirty = Dirty::default();
+            let mut dirty = WriteSet::default();
             let keys = behind.iter().filter_map(|end| Key::new(&format!("{prefix}{end}")).ok());
             for (place, key) in keys.enumerate() {
                 let before = Some(Stored { revision: Revision(place as u64), expires_at: None, is_out_of_line: false });

@@ -1,13 +1,13 @@
 //! The mark of format 1: up to which of RocksDB's sequence numbers writes were acknowledged.
 //!
-//! `wal/mark.rs` tells what marks are for. Those of format 1 were written for two days only, so most directories have none.
+//! `log/wal/mark.rs` says what marks are for. Most directories of format 1 have none.
 
 use std::{fs, path::Path};
 
 use crate::log::wal::mark::FILE;
 
 /// The last acknowledged sequence number of a database, if there is a mark of this format for it.
-pub(super) fn acknowledged(database: &Path, store: &str) -> Option<u64> {
+pub(crate) fn acknowledged(database: &Path, store: &str) -> Option<u64> {
     let name = database.file_name()?.to_str()?;
     let text = fs::read_to_string(database.parent()?.join(FILE)).ok()?;
     let rest = text.strip_prefix(&format!("kvstore mark 1\nstore {store}\ndatabase {name}\n"))?;

@@ -1,0 +1,52 @@
+//! Missing files of a database, which RocksDB would notice too late or not at all.
+
+use std::{fs, io, path::Path};
+
+use kvstore_storage::{OpenError, permissions};
+
+use crate::data_dir::open_errors::file_error;
+
+/// Refuses a directory without a database. RocksDB would make an empty one there, and delete the tables that the empty one does not know.
+pub(super) fn check_is_whole(database: &Path) -> Result<(), OpenError> {
+    let refusal = |file: &Path, error: &io::Error| match error.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => OpenError::Damaged(format!("{} is missing", file.display())),
+        io::ErrorKind::PermissionDenied => permissions::refusal(database, file.to_owned()),
+        _ => file_error(file.display(), error),
+    };
+    let current = database.join("CURRENT");
+    let named = fs::read(&current).map_err(|error| refusal(&current, &error))?;
+    let manifest = database.join(String::from_utf8_lossy(&named).trim_end());
+    fs::metadata(&manifest).map(drop).map_err(|error| refusal(&manifest, &error))
+}
+
+/// Whether tables or log files lie in a directory. A database that was never finished has none.
+pub(super) fn holds_data(database: &Path) -> io::Result<bool> {
+    let files = match fs::read_dir(database) {
+        Ok(files) => files.map(|file| Ok(file?.path())).collect::<io::Result<Vec<_>>>()?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    Ok(files.iter().any(|file| file.extension().is_some_and(|extension| extension == "sst" || extension == "blob" || extension == "log")))
+}
+
+/// Refuses a database whose files of large values have fewer bytes than `expected` gives. RocksDB opens them only at the first read.
+pub(super) fn check_blob_files(path: &Path, expected: impl FnOnce() -> u64) -> Result<(), OpenError> {
+    let unreadable = |error: io::Error| file_error(path.display(), &error);
+    let mut found = 0;
+    for file in fs::read_dir(path).map_err(unreadable)? {
+        let file = file.map_err(unreadable)?;
+        if file.path().extension().is_some_and(|extension| extension == "blob") {
+            found += match file.metadata() {
+                // RocksDB deletes obsolete files meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+                file => file.map_err(unreadable)?.len(),
+            };
+        }
+    }
+    match expected().saturating_sub(found) {
+        0 => Ok(()),
+        missing => {
+            Err(OpenError::Damaged(format!("{missing} bytes of the files with large values (*.blob) are missing in {}", path.display())))
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! `RocksTables`: the tables as column families of RocksDB, without RocksDB's own log. All families are flushed together.
+
+use std::{ops::ControlFlow, path::Path, sync::Arc};
+
+use kvstore_storage::{EngineError, MemoryPlan, OpenError};
+use rocksdb::{DB, DBPinnableSlice, ErrorKind, ReadOptions, ReadTier, Snapshot, WriteBatch, checkpoint::Checkpoint};
+
+use super::{
+    backpressure::{self, CompactionDebt},
+    damage::{Damage, table_in},
+    errors::{open_error, read_error, write_error},
+    families::{self, BLOB_BYTES, ENTRIES, FAMILIES, VALUES, families, family, of_table, property, property_sum},
+    files::{check_blob_files, check_is_whole, holds_data},
+    format_1,
+    options::{Resources, TableFiles, unlogged},
+    stats,
+};
+use crate::{
+    config::EmbeddedConfig,
+    data_dir::{data_directory::DataDirectory, identity::Owner, open_errors::file_error},
+    durable::DurableEngine,
+    engine::EngineStats,
+    limits::SCAN_CACHED_RECORDS_MAX,
+    tables::{ReadMode, Span, Table, Tables},
+    write_back::write_set::WriteSet,
+};
+
+/// The engine that is served.
+pub(crate) type RocksEngine = DurableEngine<RocksTables>;
+
+pub(crate) struct RocksTables {
+    pub(super) db: DB,
+    resources: Arc<Resources>,
+    damage: Damage,
+    compaction_debt: CompactionDebt,
+}
+
+impl Tables for RocksTables {
+    type Snapshot<'a> = Snapshot<'a>;
+    type Value<'a> = DBPinnableSlice<'a>;
+
+    fn open(path: &Path, directory: &DataDirectory, config: &EmbeddedConfig, predecessor: Option<&Self>) -> Result<Self, OpenError> {
+        if predecessor.is_some() || !directory.is_new() || holds_data(path).map_err(|error| file_error(path.display(), &error))? {
+            check_is_whole(path)?;
+        }
+        let resources = match predecessor {
+            Some(predecessor) => Arc::clone(&predecessor.resources),
+            None => Arc::new(Resources::new(config.memory, TableFiles::of(directory.root())).map_err(open_error)?),
+        };
+        // Clusters came after format 1.
+        let may_have_format_1 = directory.owner() == Owner::Node;
+        if may_have_format_1 {
+            format_1::prepare(path, directory, &resources)?;
+        }
+        let damage = Damage::default();
+        let db = open_db(path, &resources, &damage)?;
+        if may_have_format_1 {
+            format_1::convert(&db, path, directory, &resources, &damage)?;
+        }
+        Ok(Self { db, resources, damage, compaction_debt: CompactionDebt::default() })
+    }
+
+    fn open_read_only(path: &Path, memory_mb: u64) -> Result<Self, OpenError> {
+        check_is_whole(path)?;
+        let resources = Arc::new(Resources::new(MemoryPlan::from_mb(memory_mb), TableFiles::default()).map_err(open_error)?);
+        let db = DB::open_cf_descriptors_read_only(&resources.options, path, resources.families(), false).map_err(open_error)?;
+        Ok(Self { db, resources, damage: Damage::default(), compaction_debt: CompactionDebt::default() })
+    }
+
+    fn snapshot(&self) -> Snapshot<'_> {
+        self.db.snapshot()
+    }
+
+    fn get(
+        &self,
+        table: Table,
+        key: &[u8],
+        snapshot: Option<&Self::Snapshot<'_>>,
+        mode: ReadMode,
+    ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
+        self.db.get_pinned_cf_opt(family(&self.db, of_table(table, FAMILIES))?, key, &read_options(snapshot, mode)).map_err(read_error)
+    }
+
+    fn scan<B>(
+        &self,
+        table: Table,
+        span: Span,
+        snapshot: Option<&Self::Snapshot<'_>>,
+        mode: ReadMode,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<B>, EngineError>,
+    ) -> Result<Option<B>, EngineError> {
+        if span.is_empty() {
+            return Ok(None);
+        }
+        let Span { lower, upper, reverse } = span;
+        let mut options = read_options(snapshot, mode);
+        options.set_iterate_lower_bound(lower);
+        if let Some(upper) = upper {
+            options.set_iterate_upper_bound(upper);
+        }
+        let mut cursor = self.db.raw_iterator_cf_opt(family(&self.db, of_table(table, FAMILIES))?, options);
+        if reverse {
+            cursor.seek_to_last()
+        } else {
+            cursor.seek_to_first()
+        }
+        while let Some((key, value)) = cursor.item() {
+            if let ControlFlow::Break(found) = visit(key, value)? {
+                return Ok(Some(found));
+            }
+            if reverse { cursor.prev() } else { cursor.next() }
+        }
+        // The end of the span, or a failed read.
+        cursor.status().map(|()| None).map_err(read_error)
+    }
+
+    fn write(&self, changes: &WriteSet) -> Result<(), EngineError> {
+        let (families, mut batch) = (families(&self.db)?, WriteBatch::with_capacity_bytes(changes.bytes()));
+        changes.for_each_row(|table, key, value| match value {
+            Some(value) => batch.put_cf(of_table(table, families), key, value),
+            None => batch.delete_cf(of_table(table, families), key),
+        });
+        self.compaction_debt.add(batch.size_in_bytes() as u64);
+        self.db.write_opt(batch, &unlogged()).map_err(|error| self.damage.write_error(&error))
+    }
+
+    fn flush(&self, waits: bool) -> Result<(), EngineError> {
+        families::flush(&self.db, waits)
+    }
+
+    fn get_flushed(&self, table: Table, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
+        let mut options = ReadOptions::default();
+        options.set_read_tier(ReadTier::Persisted);
+        self.db.get_pinned_cf_opt(family(&self.db, of_table(table, FAMILIES))?, key, &options).map_err(read_error)
+    }
+
+    fn checkpoint(&self, path: &Path) -> Result<(), EngineError> {
+        Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(path)).map_err(write_error)
+    }
+
+    fn used_bytes(&self) -> u64 {
+        property_sum(&self.db, "rocksdb.total-sst-files-size") + property(&self.db, VALUES, BLOB_BYTES)
+    }
+
+    fn wait_for_room(&self) {
+        if self.damage.found().is_none() {
+            backpressure::wait_for_room(&self.resources.write_buffers, &self.db);
+            self.compaction_debt.wait(&self.db);
+        }
+    }
+
+    fn damage(&self) -> Option<&str> {
+        self.damage.found()
+    }
+
+    fn stats(&self) -> EngineStats {
+        stats::collect(&self.db, &self.resources, self.compaction_debt.waited_us())
+    }
+}
+
+fn read_options(snapshot: Option<&Snapshot<'_>>, mode: ReadMode) -> ReadOptions {
+    let mut options = ReadOptions::default();
+    match mode {
+        ReadMode::MemoryOnly => {
+            options.set_read_tier(ReadTier::BlockCache);
+            // Tombstones take time too.
+            options.set_max_skippable_internal_keys(SCAN_CACHED_RECORDS_MAX as u64);
+        }
+        ReadMode::Cached => {}
+        ReadMode::Uncached => options.fill_cache(false),
+    }
+    if let Some(snapshot) = snapshot {
+        options.set_snapshot(snapshot);
+    }
+    options
+}
+
+/// Opens a database; one with a damaged table so that all others can be read.
+fn open_db(path: &Path, resources: &Resources, damage: &Damage) -> Result<DB, OpenError> {
+    let db = match DB::open_cf_descriptors(&resources.options, path, resources.families()) {
+        Err(error) if error.kind() == ErrorKind::Corruption && table_in(error.as_ref()).is_some() => {
+            damage.note(&error);
+            DB::open_cf_descriptors(&resources.lenient(), path, resources.families())
+        }
+        opened => opened,
+    }
+    .map_err(open_error)?;
+    check_blob_files(path, || property(&db, VALUES, BLOB_BYTES))?;
+    if let Some(entries) = db.cf_handle(ENTRIES) {
+        // Tombstones in memory slow pages down until they are flushed, and compacted away.
+        db.set_options_cf(entries, &[("memtable_op_scan_flush_trigger", "10000")]).map_err(open_error)?;
+    }
+    Ok(db)
+}

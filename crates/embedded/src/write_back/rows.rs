@@ -1,0 +1,61 @@
+//! The rows of a write set: what brings the tables to the state after its last record. Nothing is read or decided here.
+
+use super::{entry_cache::CachedEntry, write_set::WriteSet};
+use crate::{
+    log::commit_record::{RequestChange, Stored, request_bytes},
+    tables::layout::{POSITION, Placement, Record, Table, encode_expiry, expiry_key, meta_key, queue_key, record_key, value_key},
+};
+
+impl WriteSet {
+    /// Gives `row` each table, key and value to write; no value means a delete. A key may come twice: the later row counts.
+    pub fn for_each_row(&self, mut row: impl FnMut(Table, &[u8], Option<&[u8]>)) {
+        let mut encoded = Vec::new();
+        // In key order: an engine then finds the place of a key from that of the one before.
+        for (first, last) in self.by_key() {
+            let key = &last.key;
+            if let Some(Stored { revision, expires_at, is_out_of_line }) = first.before {
+                if is_out_of_line {
+                    row(Table::Values, &value_key(key, revision), None);
+                }
+                if let Some(at) = expires_at {
+                    row(Table::Expiry, &expiry_key(key, revision, at), None);
+                }
+            }
+            let Some(CachedEntry { header, value }) = &last.now.entry else {
+                row(Table::Entries, key.as_bytes(), None);
+                continue;
+            };
+            Record::encode(header, value, &mut encoded);
+            row(Table::Entries, key.as_bytes(), Some(&encoded));
+            let placement = Placement::of(header.value_len);
+            if placement == Placement::OutOfLine {
+                row(Table::Values, &value_key(key, header.revision), Some(&value.bytes));
+            }
+            if let Some(at) = header.expires_at {
+                row(Table::Expiry, &expiry_key(key, header.revision, at), Some(&encode_expiry(placement)));
+            }
+        }
+        for change in &self.requests {
+            match change {
+                RequestChange::Kept { key, record, ended } => {
+                    let (key, bytes) = (key.as_str(), record.encode());
+                    if let Some(ended) = ended {
+                        row(Table::Requests, &queue_key(*ended, key), None);
+                    }
+                    row(Table::Requests, &queue_key(record.stamp, key), Some(&request_bytes(key, bytes.len()).to_le_bytes()));
+                    row(Table::Requests, &record_key(key), Some(&bytes));
+                }
+                RequestChange::Forgotten { key, stamp } => {
+                    row(Table::Requests, &queue_key(*stamp, key.as_str()), None);
+                    row(Table::Requests, &record_key(key.as_str()), None);
+                }
+            }
+        }
+        for (name, value) in &self.meta {
+            row(Table::Meta, &meta_key(name), Some(value));
+        }
+        if let Some(tip) = &self.tip {
+            row(Table::Meta, POSITION, Some(&tip.encode()));
+        }
+    }
+}
