@@ -1,5 +1,6 @@
 //! The OpenAPI document, built from the views. It is built when it is first asked for, and kept.
 
+mod entry_members;
 mod headers;
 mod problems;
 mod sharing;
@@ -17,7 +18,7 @@ use utoipa::{
     },
 };
 
-use self::sharing::Shared;
+use self::{entry_members::EntryMembers, sharing::Shared};
 use crate::{
     operation::{ROUTES, Route, with_operations},
     state::Document,
@@ -43,7 +44,7 @@ macro_rules! define {
                 (name = "documents", description = "This document, and pages to read it"),
             ),
             security(("token" = []), ()),
-            modifiers(&Introduction, &Token, &KeyInQuery, &HeadLikeGet, &Answers),
+            modifiers(&Introduction, &EntryMembers, &Token, &KeyInQuery, &HeadLikeGet, &Answers),
         )]
         struct Description;
     };

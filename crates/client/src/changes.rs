@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     Client, ClientError, Entry,
-    entry::WireEntry,
+    entry::AnsweredEntry,
     limits::CLIENT_CHANGES_WAIT_SECONDS_MAX,
     send::{Pass, Repeat},
 };
@@ -113,8 +113,8 @@ impl Change {
         let key = || Key::new(&key).map_err(|error| bad(error.to_string()));
         match r#type.as_str() {
             "put" => {
-                let entry: WireEntry = serde_json::from_str(document.get()).map_err(|error| bad(error.to_string()))?;
-                Ok(Self::Put(entry.try_into()?))
+                let AnsweredEntry(entry) = serde_json::from_str(document.get()).map_err(|error| bad(error.to_string()))?;
+                Ok(Self::Put(entry))
             }
             "delete" => Ok(Self::Deleted(key()?, Revision(revision))),
             "expire" => Ok(Self::Expired(key()?, Revision(revision))),

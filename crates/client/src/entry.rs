@@ -4,11 +4,9 @@ use std::borrow::Cow;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use kvstore_types::{Key, MediaType, Revision};
-use serde::{Deserialize, Serialize};
+use kvstore_types::{Key, MediaType, Revision, Text, WireEntry, json_fault};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeMap};
 use serde_json::value::RawValue;
-
-use crate::ClientError;
 
 /// The name of the encoding of bytes that are not text.
 const BASE64: &str = "base64";
@@ -45,92 +43,68 @@ pub struct RawEntry {
     pub revision: Revision,
 }
 
-/// An entry as JSON carries it.
-#[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct WireEntry {
-    key: String,
-    // `null` is a value too.
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
-    value: Option<Box<RawValue>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    encoding: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    content_type: Option<String>,
-    version: u64,
-    revision: u64,
-    created_at: String,
-    updated_at: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_at: Option<String>,
-}
-
 /// The JSON form of the wire contract.
 impl Serialize for Entry {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let document = self.value.as_ref().filter(|_| self.content_type.as_deref() == Some(MediaType::JSON));
-        let document = document.and_then(|value| on_one_line(std::str::from_utf8(value).ok()?));
-        let (value, encoding) = match (document, &self.value) {
-            (Some(document), _) => (Some(document), None),
-            (None, Some(value)) => {
-                let (text, encoding) = match &self.content_type {
-                    // Without `encoding` a string would be one among JSON values.
-                    Some(media_type) if media_type == MediaType::JSON => (STANDARD.encode(value).into(), Some(BASE64)),
-                    _ => wire_value(value),
-                };
-                (Some(serde_json::value::to_raw_value(&text).map_err(serde::ser::Error::custom)?), encoding.map(str::to_owned))
-            }
-            (None, None) => (None, None),
-        };
-        let wire = WireEntry {
-            key: self.key.as_str().into(),
-            value,
-            encoding,
-            content_type: self.content_type.clone(),
-            version: self.version,
-            revision: self.revision.0,
-            created_at: self.created_at.clone(),
-            updated_at: self.updated_at.clone(),
-            expires_at: self.expires_at.clone(),
-        };
-        wire.serialize(serializer)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut members = serializer.serialize_map(None)?;
+        members.serialize_entry("key", self.key.as_str())?;
+        let is_json = self.content_type.as_deref() == Some(MediaType::JSON);
+        if let Some(document) = self.value.as_ref().filter(|_| is_json).and_then(|value| on_one_line(str::from_utf8(value).ok()?)) {
+            members.serialize_entry("value", document)?;
+        } else if let Some(value) = &self.value {
+            // Without `encoding` a string would be one among JSON values.
+            let (text, encoding) = if is_json { (STANDARD.encode(value).into(), Some(BASE64)) } else { wire_value(value) };
+            members.serialize_entry("value", &text)?;
+            encoding.iter().try_for_each(|encoding| members.serialize_entry("encoding", encoding))?;
+        }
+        self.content_type.iter().try_for_each(|media_type| members.serialize_entry("content_type", media_type))?;
+        members.serialize_entry("version", &self.version)?;
+        members.serialize_entry("revision", &self.revision.0)?;
+        members.serialize_entry("created_at", &self.created_at)?;
+        members.serialize_entry("updated_at", &self.updated_at)?;
+        self.expires_at.iter().try_for_each(|time| members.serialize_entry("expires_at", time))?;
+        members.end()
     }
 }
 
-impl TryFrom<WireEntry> for Entry {
-    type Error = ClientError;
+/// An entry in an answer. `Entry` itself is not `Deserialize`, since this works for JSON in memory alone.
+#[derive(Debug)]
+pub(crate) struct AnsweredEntry(pub(crate) Entry);
 
-    fn try_from(wire: WireEntry) -> Result<Self, ClientError> {
-        let is_json = wire.encoding.is_none() && wire.content_type.as_deref() == Some(MediaType::JSON);
-        let value = match wire.value {
-            None => None,
-            Some(document) if is_json => Some(String::from(Box::<str>::from(document)).into()),
-            Some(raw) => {
-                let text = serde_json::from_str(raw.get()).map_err(|error| error.to_string());
-                let bytes = text.and_then(|text| bytes_of(text, wire.encoding.as_deref()));
-                Some(bytes.map_err(|reason| ClientError::BadAnswer(format!("the value of {:?}: {reason}", wire.key)))?)
-            }
-        };
-        let key = Key::new(&wire.key).map_err(|error| ClientError::BadAnswer(format!("it names {:?}, and {error}", wire.key)))?;
-        Ok(Self {
-            key,
-            value,
-            content_type: wire.content_type,
-            version: wire.version,
-            revision: Revision(wire.revision),
-            created_at: wire.created_at,
-            updated_at: wire.updated_at,
-            expires_at: wire.expires_at,
-        })
+impl<'de> Deserialize<'de> for AnsweredEntry {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        entry_of(&WireEntry::deserialize(deserializer)?).map(Self).map_err(serde::de::Error::custom)
     }
 }
 
-fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
-    Box::<RawValue>::deserialize(deserializer).map(Some)
+fn entry_of(wire: &WireEntry<'_>) -> Result<Entry, String> {
+    let Text(name) = member(wire.key, "key")?;
+    let (encoding, content_type): (Option<String>, Option<String>) =
+        (member(wire.encoding, "encoding")?, member(wire.content_type, "content_type")?);
+    let value = wire.value.map(|raw| match (encoding.as_deref(), content_type.as_deref()) {
+        (None, Some(MediaType::JSON)) => Ok(Bytes::copy_from_slice(raw.get().as_bytes())),
+        (encoding, _) => bytes_of(member(Some(raw), "value")?, encoding),
+    });
+    Ok(Entry {
+        key: Key::new(&name).map_err(|error| format!("it names {name:?}, and {error}"))?,
+        value: value.transpose().map_err(|reason| format!("the value of {name:?}: {reason}"))?,
+        content_type,
+        version: member(wire.version, "version")?,
+        revision: Revision(member(wire.revision, "revision")?),
+        created_at: member(wire.created_at, "created_at")?,
+        updated_at: member(wire.updated_at, "updated_at")?,
+        expires_at: member(wire.expires_at, "expires_at")?,
+    })
+}
+
+/// A member as its type. An absent one is `null`, which an `Option` alone takes.
+fn member<'a, T: Deserialize<'a>>(raw: Option<&'a RawValue>, name: &str) -> Result<T, String> {
+    serde_json::from_str(raw.map_or("null", RawValue::get)).map_err(|error| format!("`{name}`: {}", json_fault(&error)))
 }
 
 /// A document that can stand among others, a line each. One with line breaks must not be rewritten: it has another form there.
-fn on_one_line(document: &str) -> Option<Box<RawValue>> {
-    if document.contains(['\n', '\r']) { None } else { RawValue::from_string(document.to_owned()).ok() }
+fn on_one_line(document: &str) -> Option<&RawValue> {
+    if document.contains(['\n', '\r']) { None } else { serde_json::from_str(document).ok() }
 }
 
 /// A value's JSON on a line among others: one with line breaks is base64, with its name beside it.

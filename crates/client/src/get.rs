@@ -4,7 +4,7 @@ use kvstore_types::Key;
 
 use crate::{
     Client, ClientError, Entry, RawEntry,
-    entry::WireEntry,
+    entry::AnsweredEntry,
     send::{Pass, RawAnswer, Repeat},
 };
 
@@ -18,7 +18,7 @@ impl Client {
         if answer.status == 404 {
             return Ok(None);
         }
-        let entry = Entry::try_from(answer.json::<WireEntry>()?)?;
+        let AnsweredEntry(entry) = answer.json()?;
         if entry.key != *key {
             return Err(ClientError::BadAnswer(format!("{key:?} was asked for, and the answer is about {:?}", entry.key)));
         }

@@ -4,8 +4,7 @@
 
 use std::{borrow::Cow, str};
 
-use kvstore_types::{Key, Timestamp, Ttl, Value, limits::TTL_SECONDS_MAX};
-use serde::Deserialize;
+use kvstore_types::{Key, Timestamp, Ttl, Value, WireEntry, limits::TTL_SECONDS_MAX};
 use serde_json::value::RawValue;
 
 use crate::entry::bytes_of;
@@ -33,38 +32,15 @@ pub struct ImportLine<'a> {
     pub has_expired: bool,
     /// Whether its time to live was longer than the longest, which it gets instead.
     pub expires_earlier: bool,
+    /// Whether members of a later version were passed over. Only a line with `revision`, as a server writes it, may have any.
+    pub has_later_members: bool,
     form: Form<'a>,
 }
 
 #[derive(Debug, Clone)]
 enum Form<'a> {
     Put { key: &'a RawValue, value: &'a RawValue, is_base64: bool, content_type: Option<&'a RawValue>, ttl: Option<Ttl> },
-    Entry(&'a str),
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Line<'a> {
-    #[serde(borrow)]
-    key: &'a RawValue,
-    #[serde(borrow)]
-    value: &'a RawValue,
-    #[serde(borrow)]
-    encoding: Option<&'a RawValue>,
-    #[serde(borrow)]
-    content_type: Option<&'a RawValue>,
-    #[serde(borrow)]
-    ttl: Option<&'a RawValue>,
-    #[serde(borrow)]
-    version: Option<&'a RawValue>,
-    #[serde(borrow)]
-    revision: Option<&'a RawValue>,
-    #[serde(borrow)]
-    created_at: Option<&'a RawValue>,
-    #[serde(borrow)]
-    updated_at: Option<&'a RawValue>,
-    #[serde(borrow)]
-    expires_at: Option<&'a RawValue>,
+    Entry(WireEntry<'a>),
 }
 
 impl<'a> ImportLine<'a> {
@@ -77,15 +53,31 @@ impl<'a> ImportLine<'a> {
         if text.trim_start().starts_with('[') {
             return Err(fault("it is not an item but an array, which is taken where it is all of the input".into()));
         }
-        let parsed: Line<'_> = serde_json::from_str(text).map_err(|error| fault(format!("it is not an item: {}", said(&error))))?;
-        let name: Cow<'_, str> = string(parsed.key).map_err(|reason| fault(format!("the key: {reason}")))?;
+        let no_item = |reason: String| fault(format!("it is not an item: {reason}"));
+        let (mut ttl, mut unknown) = (None, None);
+        let parsed = WireEntry::parse(text, |name, raw| {
+            match name {
+                "ttl" if ttl.replace(raw).is_some() => return Err("duplicate field `ttl`".into()),
+                "ttl" => {}
+                _ => _ = unknown.get_or_insert_with(|| name.to_owned()),
+            }
+            Ok(())
+        });
+        let (parsed, ttl) = (parsed.map_err(|error| no_item(said(&error)))?, ttl.filter(|raw| raw.get() != "null"));
+        let has_later_members = unknown.is_some();
+        if let Some(name) = unknown.filter(|_| parsed.revision.is_none()) {
+            return Err(no_item(format!("unknown field `{name}`, expected one of `{}`, `ttl`", WireEntry::NAMES.join("`, `"))));
+        }
+        let raw_key = parsed.key.ok_or_else(|| no_item("missing field `key`".into()))?;
+        let value = parsed.value.ok_or_else(|| no_item("missing field `value`".into()))?;
+        let name: Cow<'_, str> = string(raw_key).map_err(|reason| fault(format!("the key: {reason}")))?;
         let key = Key::new(&name).map_err(|error| fault(error.to_string()))?;
         let encoding = parsed.encoding.map(string).transpose().map_err(|reason| fault(format!("encoding: {reason}")))?;
-        check_value(parsed.value, encoding.as_deref()).map_err(|reason| fault(format!("the value: {reason}")))?;
+        check_value(value, encoding.as_deref()).map_err(|reason| fault(format!("the value: {reason}")))?;
         let expires_at = parsed.expires_at.map(|raw| time("expires_at", raw)).transpose()?;
         match lines {
             Lines::Puts(now) => {
-                let mut seconds = parsed.ttl.map(|raw| whole("ttl", raw)).transpose()?;
+                let mut seconds = ttl.map(|raw| whole("ttl", raw)).transpose()?;
                 let has_expired = expires_at.is_some_and(|at| at <= now);
                 if let Some(at) = expires_at.filter(|_| !has_expired) {
                     if seconds.is_some() {
@@ -101,12 +93,14 @@ impl<'a> ImportLine<'a> {
                     key,
                     has_expired,
                     expires_earlier,
-                    form: Form::Put { key: parsed.key, value: parsed.value, is_base64, content_type: parsed.content_type, ttl },
+                    has_later_members,
+                    form: Form::Put { key: raw_key, value, is_base64, content_type: parsed.content_type, ttl },
                 })
             }
+            Lines::Entries if ttl.is_some() => Err(fault("it has ttl; an entry that is restored has expires_at".into())),
             Lines::Entries => {
-                parsed.check_metadata()?;
-                Ok(Self { key, has_expired: false, expires_earlier: false, form: Form::Entry(text) })
+                check_metadata(&parsed)?;
+                Ok(Self { key, has_expired: false, expires_earlier: false, has_later_members, form: Form::Entry(parsed) })
             }
         }
     }
@@ -114,7 +108,14 @@ impl<'a> ImportLine<'a> {
     /// Appends the item in its wire form.
     pub fn write_to(&self, out: &mut Vec<u8>) {
         match &self.form {
-            Form::Entry(text) => out.extend_from_slice(text.as_bytes()),
+            Form::Entry(entry) => {
+                for (at, (name, text)) in entry.members().enumerate() {
+                    for part in [if at == 0 { "{\"" } else { ",\"" }, name, "\":", text.get()] {
+                        out.extend_from_slice(part.as_bytes());
+                    }
+                }
+                out.push(b'}');
+            }
             Form::Put { key, value, is_base64, content_type, ttl } => {
                 out.extend_from_slice(b"{\"key\":");
                 out.extend_from_slice(key.get().as_bytes());
@@ -137,22 +138,17 @@ impl<'a> ImportLine<'a> {
     }
 }
 
-impl Line<'_> {
-    fn check_metadata(&self) -> Result<(), ImportLineError> {
-        if self.ttl.is_some() {
-            return Err(fault("it has ttl; an entry that is restored has expires_at".into()));
-        }
-        let missing = |name: &str| fault(format!("it has no {name}: was it exported with --with-metadata?"));
-        for (name, raw) in [("version", self.version), ("revision", self.revision)] {
-            let text = raw.ok_or_else(|| missing(name))?.get();
-            // The server takes it as it stands.
-            text.parse::<u64>().map_err(|_| fault(format!("{name} must be a whole number; got {text}")))?;
-        }
-        for (name, raw) in [("created_at", self.created_at), ("updated_at", self.updated_at)] {
-            time(name, raw.ok_or_else(|| missing(name))?)?;
-        }
-        Ok(())
+fn check_metadata(entry: &WireEntry<'_>) -> Result<(), ImportLineError> {
+    let missing = |name: &str| fault(format!("it has no {name}: was it exported with --with-metadata?"));
+    for (name, raw) in [("version", entry.version), ("revision", entry.revision)] {
+        let text = raw.ok_or_else(|| missing(name))?.get();
+        // The server takes it as it stands.
+        text.parse::<u64>().map_err(|_| fault(format!("{name} must be a whole number; got {text}")))?;
     }
+    for (name, raw) in [("created_at", entry.created_at), ("updated_at", entry.updated_at)] {
+        time(name, raw.ok_or_else(|| missing(name))?)?;
+    }
+    Ok(())
 }
 
 /// A JSON string's text. One without escapes is borrowed.
@@ -188,7 +184,7 @@ fn whole(name: &str, raw: &RawValue) -> Result<u64, ImportLineError> {
 fn said(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let text = text.split(" at line ").next().unwrap_or_default();
-    if text.contains("expected struct") {
+    if text.contains("expected a JSON object") {
         return "it must be a JSON object with a key and a value".into();
     }
     if error.column() == 0 { text.to_owned() } else { format!("{text} at character {}", error.column()) }
@@ -267,6 +263,24 @@ mod tests {
     }
 
     #[test]
+    fn members_of_a_later_version_are_passed_over_in_lines_with_a_revision_alone() {
+        let today =
+            r#"{"key":"k","value":null,"version":1,"revision":2,"created_at":"2026-11-22T21:00:00Z","updated_at":"2026-11-22T21:00:00Z"}"#;
+        let tomorrow = today.replace(r#""version""#, r#""owner":{"revision":[1]},"version""#);
+        for (lines, expected) in [(Lines::Entries, today), (Lines::Puts(NOW), r#"{"key":"k","value":null}"#)] {
+            for (line, has_later_members) in [(today, false), (&tomorrow, true)] {
+                let (parsed, mut out) = (ImportLine::parse(line.as_bytes(), lines).expect(line), Vec::new());
+                parsed.write_to(&mut out);
+                assert_eq!((&*String::from_utf8_lossy(&out), parsed.has_later_members), (expected, has_later_members));
+            }
+        }
+        for instead in ["", r#""revision":null,"#] {
+            let error = item(&tomorrow.replace(r#""revision":2,"#, instead)).expect_err("a line without a revision");
+            assert!(error.to_string().contains("unknown field `owner`"), "{error}");
+        }
+    }
+
+    #[test]
     fn what_is_no_item_says_why() {
         for (line, why) in [
             ("", "EOF"),
@@ -281,6 +295,8 @@ mod tests {
             (r#"{"key":"k","value":"v","ttl":"soon"}"#, "ttl must be a whole number; got \"soon\""),
             ("5", "it must be a JSON object"),
             (r#"{"key":"k","value":"v","tll":1}"#, "tll"),
+            (r#"{"key":"k","value":"v","value":"w"}"#, "duplicate field `value`"),
+            (r#"{"key":"k","value":"v","ttl":1,"ttl":2}"#, "duplicate field `ttl`"),
             (r#"{"key":"k","value":"v"} x"#, "trailing"),
             (r#"{"key":"k","value":"v","encoding":"hex"}"#, "hex"),
             (r#"{"key":"k","value":"%%","encoding":"base64"}"#, "base64"),

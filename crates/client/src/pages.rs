@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use crate::{
     Client, ClientError, Entry,
-    entry::WireEntry,
+    entry::AnsweredEntry,
     send::{Pass, Repeat},
 };
 
@@ -60,7 +60,7 @@ impl Next {
 #[derive(Deserialize)]
 struct WirePage {
     count: usize,
-    results: Vec<WireEntry>,
+    results: Vec<AnsweredEntry>,
     has_more: bool,
     next_cursor: Option<String>,
 }
@@ -87,7 +87,7 @@ impl Pages {
             return Err(ClientError::BadAnswer(format!("a page says count {} and holds {}", page.count, page.results.len())));
         }
         self.next = Next::after(page.has_more, page.next_cursor)?;
-        page.results.into_iter().map(Entry::try_from).collect::<Result<_, _>>().map(Some)
+        Ok(Some(page.results.into_iter().map(|entry| entry.0).collect()))
     }
 
     /// From here on, at most so many entries in a page.

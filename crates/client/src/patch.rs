@@ -4,7 +4,7 @@ use kvstore_types::{Condition, Edit, Expiry, IdempotencyKey, Key, Ttl};
 
 use crate::{
     Client, ClientError, Entry,
-    entry::WireEntry,
+    entry::AnsweredEntry,
     put::with_conditions,
     send::{Pass, Repeat},
 };
@@ -42,7 +42,7 @@ impl Client {
         };
         let answer = self.send(Repeat::of(options.idempotency.as_ref()), Pass::Success, build).await?;
         answer.check_key(key)?;
-        let entry = Entry::try_from(answer.json::<WireEntry>()?)?;
+        let AnsweredEntry(entry) = answer.json()?;
         Ok(PatchAnswer { entry, created: answer.status == 201, replayed: answer.replayed() })
     }
 }

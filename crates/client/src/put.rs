@@ -6,7 +6,7 @@ use reqwest::RequestBuilder;
 
 use crate::{
     Client, ClientError, Entry,
-    entry::WireEntry,
+    entry::AnsweredEntry,
     send::{Pass, Repeat},
 };
 
@@ -53,7 +53,7 @@ impl Client {
         };
         let answer = self.send(Repeat::of(options.idempotency.as_ref()), Pass::Success, build).await?;
         answer.check_key(key)?;
-        let entry = Entry::try_from(answer.json::<WireEntry>()?)?;
+        let AnsweredEntry(entry) = answer.json()?;
         Ok(PutAnswer { entry, created: answer.status == 201, replayed: answer.replayed() })
     }
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use kvstore_types::Key;
+use kvstore_types::{Key, Text, WireEntry};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
@@ -35,14 +35,14 @@ pub struct RawEntries<'a>(Vec<&'a RawValue>);
 #[derive(Debug)]
 pub struct RawValues<'a> {
     page: &'a str,
-    entries: Vec<WireMembers<'a>>,
+    entries: Vec<WireEntry<'a>>,
 }
 
 /// One of them.
 #[derive(Debug)]
 pub struct PageValue<'a> {
     page: &'a str,
-    entry: &'a WireMembers<'a>,
+    entry: &'a WireEntry<'a>,
 }
 
 #[derive(Deserialize)]
@@ -62,26 +62,9 @@ struct WireTail<'a> {
     next_cursor: Option<Cow<'a, str>>,
 }
 
-#[derive(Debug, Deserialize)]
-struct WireMembers<'a> {
-    #[serde(borrow)]
-    key: &'a RawValue,
-    // `null` is a value too.
-    #[serde(borrow, default, deserialize_with = "present")]
-    value: Option<&'a RawValue>,
-    #[serde(borrow)]
-    encoding: Option<&'a RawValue>,
-    #[serde(borrow)]
-    content_type: Option<&'a RawValue>,
-    #[serde(borrow)]
-    expires_at: Option<&'a RawValue>,
-}
-
-impl WireMembers<'_> {
-    fn key(&self) -> Result<Key, ClientError> {
-        let name: Cow<'_, str> = parse::<Text<'_>>(self.key.get())?.0;
-        Key::new(&name).map_err(|error| ClientError::BadAnswer(error.to_string()))
-    }
+fn key_of(entry: &WireEntry<'_>) -> Result<Key, ClientError> {
+    let Text(name) = parse(entry.key.map_or("null", RawValue::get))?;
+    Key::new(&name).map_err(|error| ClientError::BadAnswer(error.to_string()))
 }
 
 impl Pages {
@@ -135,7 +118,11 @@ impl RawPage {
     /// # Errors
     /// The answer is not a page.
     pub fn values(&self) -> Result<RawValues<'_>, ClientError> {
-        Ok(RawValues { page: utf8(&self.body)?, entries: self.parse()? })
+        let entries: Vec<WireEntry<'_>> = self.parse()?;
+        if entries.iter().any(|entry| entry.key.is_none()) {
+            return Err(ClientError::BadAnswer("an entry has no key".into()));
+        }
+        Ok(RawValues { page: utf8(&self.body)?, entries })
     }
 
     /// Reads each entry as it is wanted, in one pass.
@@ -177,7 +164,7 @@ impl<'a> PageEntry<'a> {
     /// Appends the whole entry as the server wrote it, on one line.
     pub fn write(&self, out: &mut Vec<u8>) {
         let value =
-            if self.json.contains(['\n', '\r']) { parse::<WireMembers<'_>>(self.json).ok().and_then(|entry| entry.value) } else { None };
+            if self.json.contains(['\n', '\r']) { parse::<WireEntry<'_>>(self.json).ok().and_then(|entry| entry.value) } else { None };
         let Some((before, value, after)) = value.and_then(|value| around(self.json, value)) else {
             return out.extend_from_slice(self.json.as_bytes());
         };
@@ -191,7 +178,7 @@ impl<'a> PageEntry<'a> {
     /// # Errors
     /// It is not an entry.
     pub fn key(&self) -> Result<Key, ClientError> {
-        parse::<WireMembers<'_>>(self.json)?.key()
+        key_of(&parse(self.json)?)
     }
 }
 
@@ -220,14 +207,14 @@ impl PageValue<'_> {
     /// # Errors
     /// It is none.
     pub fn key(&self) -> Result<Key, ClientError> {
-        self.entry.key()
+        key_of(self.entry)
     }
 
     /// Appends it as an object.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let WireMembers { key, value, encoding, content_type, expires_at } = self.entry;
+        let WireEntry { key, value, encoding, content_type, expires_at, .. } = self.entry;
         out.extend_from_slice(b"{\"key\":");
-        out.extend_from_slice(key.get().as_bytes());
+        out.extend_from_slice(key.map_or("null", RawValue::get).as_bytes());
         if let Some(value) = value {
             out.extend_from_slice(b",\"value\":");
             let value = around(self.page, value).map_or(value.get(), |(_, value, _)| value);
@@ -241,14 +228,6 @@ impl PageValue<'_> {
         }
         out.push(b'}');
     }
-}
-
-#[derive(Deserialize)]
-#[serde(transparent)]
-struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
-
-fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
-    <&RawValue>::deserialize(deserializer).map(Some)
 }
 
 /// What stands before a value, the value, and what comes after it. The white space around a document is a part of it, and the server

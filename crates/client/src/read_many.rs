@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Client, ClientError, Entry,
-    entry::WireEntry,
+    entry::AnsweredEntry,
     send::{Pass, Repeat},
 };
 
@@ -16,7 +16,7 @@ struct WireKeys<'a> {
 
 #[derive(Deserialize)]
 struct WireResults {
-    results: Vec<Option<WireEntry>>,
+    results: Vec<Option<AnsweredEntry>>,
 }
 
 impl Client {
@@ -32,6 +32,6 @@ impl Client {
         if results.len() != keys.len() {
             return Err(ClientError::BadAnswer(format!("{} keys were asked for, and {} are answered", keys.len(), results.len())));
         }
-        results.into_iter().map(|wire| wire.map(Entry::try_from).transpose()).collect()
+        Ok(results.into_iter().map(|entry| Some(entry?.0)).collect())
     }
 }

@@ -28,10 +28,10 @@ pub fn json_fault(error: &serde_json::Error) -> String {
     reason.chars().take(160).collect()
 }
 
-/// A text that is borrowed from the document where it has no escapes.
+/// A JSON string that is borrowed from the document where it has no escapes.
 #[derive(Deserialize)]
 #[serde(transparent)]
-struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+pub struct Text<'a>(#[serde(borrow)] pub Cow<'a, str>);
 
 /// The length of the longest run of characters that numbers are made of, outside of strings. The text is valid JSON.
 fn longest_number(text: &str) -> usize {

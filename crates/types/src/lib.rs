@@ -24,6 +24,7 @@ mod restore;
 mod time;
 mod ttl;
 mod value;
+mod wire_entry;
 
 pub use batch::{BatchError, Condition, Item, Mutation, WriteBatch};
 pub use encoding::DecodeError;
@@ -32,7 +33,7 @@ pub use evaluate::{Change, Evaluation, evaluate, next_stamp};
 pub use feed::{ChangeEvent, ChangesCursor, FeedCursor, FeedCursorError, FeedPage, FeedQuery, KnownKeys};
 pub use idempotency::{IdempotencyRecord, RecordedItem};
 pub use idempotency_key::{IdempotencyKey, IdempotencyKeyError, RequestHash};
-pub use json::json_fault;
+pub use json::{Text, json_fault};
 pub use key::{Key, KeyError};
 pub use outcome::{Applied, FailedCondition, ItemOutcome, Kind, Outcome, UnfitItem};
 pub use patch::{Edit, Expiry, Patch, Unfit};
@@ -41,3 +42,4 @@ pub use restore::{MetadataError, RESTORED_NUMBER_MAX, RestoreBatch, RestoreEvalu
 pub use time::Timestamp;
 pub use ttl::{Ttl, TtlError};
 pub use value::{MediaType, MediaTypeError, Value, ValueParts, keep_alive};
+pub use wire_entry::{MemberForm, WireEntry, WireMember};

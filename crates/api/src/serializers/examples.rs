@@ -1,15 +1,22 @@
 //! What the examples of several operations have in common. Each stands with its view; the browser test and the tests of this crate hold
 //! them to what a server says.
 
-use serde_json::{Value, json};
+use kvstore_types::{Entry, Header, Key, Revision, Timestamp};
+use serde_json::Value;
+
+use super::entry::write_entry;
 
 /// An entry whose value is a text.
 pub(crate) fn entry(key: &str, value: &str, version: u64, revision: u64) -> Value {
-    let updated = if version == 1 { "2026-11-22T21:00:00.000000Z" } else { "2026-11-22T21:05:00.000000Z" };
-    json!({
-        "key": key, "value": value, "version": version, "revision": revision,
-        "created_at": "2026-11-22T21:00:00.000000Z", "updated_at": updated,
-    })
+    // 2026-11-22T21:00:00Z
+    let created_at = Timestamp::from_micros(1_795_381_200_000_000);
+    let updated_at = if version == 1 { created_at } else { created_at.plus_seconds(300) };
+    let header = Header { version, revision: Revision(revision), created_at, updated_at, expires_at: None, value_len: 0 };
+    let mut out = Vec::new();
+    if let Ok(key) = Key::new(key) {
+        write_entry(&mut out, &Entry::new(key, header, value.to_owned().into()));
+    }
+    serde_json::from_slice(&out).unwrap_or_default()
 }
 
 /// An entry whose value is JSON.

@@ -2,8 +2,9 @@
 //!
 //! Bodies are parsed once into typed structs. Only a body that does not fit is gone through again, member by member.
 
-use std::{borrow::Cow, fmt};
+use std::fmt;
 
+pub(crate) use kvstore_types::Text;
 use kvstore_types::json_fault;
 use serde::{
     Deserialize, Deserializer,
@@ -12,11 +13,6 @@ use serde::{
 use serde_json::{error::Category, value::RawValue};
 
 use crate::problem::{Faults, Kind, Problem};
-
-/// A text that is borrowed from the body where it has no escapes.
-#[derive(Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Text<'a>(#[serde(borrow)] pub(crate) Cow<'a, str>);
 
 /// The body as text.
 ///
@@ -100,7 +96,7 @@ impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut found = [None; N];
-        while let Some(name) = map.next_key::<String>()? {
+        while let Some(Text(name)) = map.next_key()? {
             let raw = map.next_value::<&RawValue>()?;
             match self.known.iter().zip(&mut found).find(|(known, _)| **known == name) {
                 Some((_, slot @ None)) => *slot = Some(raw),

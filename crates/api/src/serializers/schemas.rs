@@ -1,5 +1,5 @@
 //! The shapes that the OpenAPI document shows. They describe; what comes in is parsed by `put_body.rs`, `patch_body.rs` and `batch_items.rs`, what goes
-//! out is written by `entry.rs`.
+//! out is written by `entry.rs`. `openapi/entry_members.rs` adds the metadata to each shape that shows an entry.
 
 #![expect(dead_code, reason = "read by the macros that build the document")]
 
@@ -24,19 +24,6 @@ pub(crate) struct Entry {
     /// The media type that the value was stored with, if it has one.
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
-    /// 1 at creation, one more at each update.
-    #[schema(minimum = 1)]
-    version: u64,
-    /// The batch that wrote this state; the ETag.
-    #[schema(minimum = 1)]
-    revision: u64,
-    #[schema(format = DateTime)]
-    created_at: String,
-    #[schema(format = DateTime)]
-    updated_at: String,
-    /// There where it is set.
-    #[schema(format = DateTime, required = false, nullable = false)]
-    expires_at: Option<String>,
 }
 
 /// An entry whose value may be left out: in a page with `keys_only`, in an answer to `Prefer: return=minimal`, and in the repeated answer to a patch.
@@ -59,19 +46,6 @@ pub(crate) struct ListedEntry {
     /// The media type that the value was stored with, if it has one.
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
-    /// 1 at creation, one more at each update.
-    #[schema(minimum = 1)]
-    version: u64,
-    /// The batch that wrote this state; the ETag.
-    #[schema(minimum = 1)]
-    revision: u64,
-    #[schema(format = DateTime)]
-    created_at: String,
-    #[schema(format = DateTime)]
-    updated_at: String,
-    /// There where it is set.
-    #[schema(format = DateTime, required = false, nullable = false)]
-    expires_at: Option<String>,
 }
 
 /// How a value that is not text is written.
@@ -196,14 +170,6 @@ pub(crate) struct Change {
     encoding: Option<Encoding>,
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
-    #[schema(minimum = 1, required = false, nullable = false)]
-    version: Option<u64>,
-    #[schema(format = DateTime, required = false, nullable = false)]
-    created_at: Option<String>,
-    #[schema(format = DateTime, required = false, nullable = false)]
-    updated_at: Option<String>,
-    #[schema(format = DateTime, required = false, nullable = false)]
-    expires_at: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]

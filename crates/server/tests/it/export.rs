@@ -53,6 +53,23 @@ fn metadata_is_kept_where_it_is_asked_for() {
     server.stop();
 }
 
+#[test]
+fn an_export_of_a_later_version_is_imported_without_its_new_members() {
+    let (server, dir) = server(3);
+    let today = expect_exit(&server.client(&["export", "--with-metadata"], b""), 0);
+    let tomorrow = today.replace("\"version\":", "\"owner\":\"ada\",\"version\":");
+    for (name, how) in [("values", &[][..]), ("entries", &["--with-metadata"])] {
+        let other = Server::start(&dir.path().join(name), &[]);
+        let imported = other.client(&[&["import", "-"], how].concat(), tomorrow.as_bytes());
+        assert_eq!(expect_exit(&imported, 0), "3 entries stored\n");
+        assert!(text(&imported.stderr).contains("3 entries had members that this version does not know"), "{}", text(&imported.stderr));
+        let export = [&["export"], how].concat();
+        assert_eq!(expect_exit(&other.client(&export, b""), 0), expect_exit(&server.client(&export, b""), 0), "{name}");
+        other.stop();
+    }
+    server.stop();
+}
+
 /// The line of such an entry was cut in two, so that no import took the file.
 #[test]
 fn a_document_that_ends_with_a_line_break_is_one_line_and_comes_back_byte_for_byte() {

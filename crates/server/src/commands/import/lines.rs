@@ -6,7 +6,7 @@ use kvstore_client::{ImportLine, Lines};
 use super::{
     batcher::{Batcher, Becomes, Given},
     input::Input,
-    losses::EXPIRES_EARLIER,
+    losses::{EXPIRES_EARLIER, LATER_MEMBERS},
     other_items::{Refused, Translated, translate},
     parts::{Got, Parts},
 };
@@ -57,7 +57,7 @@ pub(super) fn becomes<'a>(line: &[u8], lines: Lines, json: &'a mut Vec<u8>) -> (
         Ok(item) if item.has_expired => (Becomes::Expired { key: item.key }, None),
         Ok(item) => {
             item.write_to(json);
-            let loses = item.expires_earlier.then_some(EXPIRES_EARLIER);
+            let loses = item.expires_earlier.then_some(EXPIRES_EARLIER).or_else(|| item.has_later_members.then_some(LATER_MEMBERS));
             (Becomes::Item { key: item.key, json }, loses)
         }
         Err(error) => match str::from_utf8(text).map_err(|_| Refused::Unknown).and_then(translate) {
