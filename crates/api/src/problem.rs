@@ -14,101 +14,59 @@ use crate::{limits::PROBLEM_ERRORS_MAX, response::Response};
 /// What the type of every problem begins with.
 pub(crate) const TYPE_PREFIX: &str = "urn:kvstore:problem:";
 
-/// Kinds of problems. Each has a status, a type and a title.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    BadRequest,
-    BadKey,
-    BadQuery,
-    BadJson,
-    BadItems,
-    BadCondition,
-    Unauthorized,
-    Forbidden,
-    CrossOrigin,
-    UnknownPath,
-    KeyNotFound,
-    TokenNotFound,
-    MethodNotAllowed,
-    BodyTimeout,
-    HeadTimeout,
-    BackupUnderWay,
-    TokensUnfit,
-    Unfit,
-    MembersUnfit,
-    ChangesPurged,
-    PreconditionFailed,
-    TooLarge,
-    MediaType,
-    RangeUnfit,
-    WrongHost,
-    IdempotencyMismatch,
-    RateLimited,
-    HeadTooLarge,
-    Internal,
-    NotSupported,
-    Overloaded,
-    Unavailable,
-    OutcomeUnknown,
-    NoSpace,
+macro_rules! kinds {
+    ($($name:ident $status:ident $slug:literal $title:literal)*) => {
+        /// Kinds of problems.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum Kind { $($name,)* }
+
+        impl Kind {
+            /// All of them, in the order of their statuses.
+            pub(crate) const ALL: &[Self] = &[$(Self::$name),*];
+
+            /// Status, the end of the type, and title.
+            pub(crate) const fn row(self) -> (StatusCode, &'static str, &'static str) {
+                match self { $(Self::$name => (StatusCode::$status, $slug, $title),)* }
+            }
+        }
+    };
 }
 
-impl Kind {
-    /// All of them, in the order of their statuses.
-    #[rustfmt::skip]
-    pub(crate) const ALL: [Self; 34] = [
-        Self::BadRequest, Self::BadKey, Self::BadQuery, Self::BadJson, Self::BadItems, Self::BadCondition, Self::Unauthorized,
-        Self::Forbidden, Self::CrossOrigin, Self::UnknownPath, Self::KeyNotFound, Self::TokenNotFound, Self::MethodNotAllowed, Self::BodyTimeout, Self::HeadTimeout,
-        Self::BackupUnderWay, Self::TokensUnfit, Self::Unfit, Self::MembersUnfit, Self::ChangesPurged, Self::PreconditionFailed, Self::TooLarge, Self::MediaType,
-        Self::RangeUnfit, Self::WrongHost, Self::IdempotencyMismatch, Self::RateLimited, Self::HeadTooLarge,
-        Self::Internal, Self::NotSupported, Self::Overloaded, Self::Unavailable, Self::OutcomeUnknown, Self::NoSpace,
-    ];
-
-    /// The problem's type, without what all types begin with.
-    pub(crate) const fn slug(self) -> &'static str {
-        self.row().1
-    }
-
-    /// Status, slug and title.
-    #[rustfmt::skip]
-    pub(crate) const fn row(self) -> (StatusCode, &'static str, &'static str) {
-        match self {
-            Self::BadRequest          => (StatusCode::BAD_REQUEST, "bad-request", "The request can't be understood"),
-            Self::BadKey              => (StatusCode::BAD_REQUEST, "bad-key", "The key is not valid"),
-            Self::BadQuery            => (StatusCode::BAD_REQUEST, "bad-query", "A query parameter is not valid"),
-            Self::BadJson             => (StatusCode::BAD_REQUEST, "bad-json", "The body is not valid JSON"),
-            Self::BadItems            => (StatusCode::BAD_REQUEST, "bad-body", "The body does not have the form that the operation takes"),
-            Self::BadCondition        => (StatusCode::BAD_REQUEST, "bad-condition", "A condition is not valid"),
-            Self::Unauthorized        => (StatusCode::UNAUTHORIZED, "unauthorized", "A valid token is needed"),
-            Self::Forbidden           => (StatusCode::FORBIDDEN, "forbidden", "The caller does not have the right"),
-            Self::CrossOrigin         => (StatusCode::FORBIDDEN, "cross-origin", "A page of another origin sent the request"),
-            Self::UnknownPath         => (StatusCode::NOT_FOUND, "unknown-path", "There is nothing at this path"),
-            Self::KeyNotFound         => (StatusCode::NOT_FOUND, "key-not-found", "The key does not exist"),
-            Self::MethodNotAllowed    => (StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "The path does not take this method"),
-            Self::BodyTimeout         => (StatusCode::REQUEST_TIMEOUT, "body-timeout", "The body did not arrive in time"),
-            Self::HeadTimeout         => (StatusCode::REQUEST_TIMEOUT, "head-timeout", "The head did not arrive in time"),
-            Self::BackupUnderWay      => (StatusCode::CONFLICT, "backup-under-way", "Too many backups are under way"),
-            Self::TokensUnfit         => (StatusCode::CONFLICT, "tokens-do-not-fit", "The tokens can't be changed so"),
-            Self::TokenNotFound       => (StatusCode::NOT_FOUND, "token-not-found", "There is no token with this name"),
-            Self::RateLimited         => (StatusCode::TOO_MANY_REQUESTS, "rate-limited", "The token allows fewer requests"),
-            Self::Unfit               => (StatusCode::CONFLICT, "patch-does-not-fit", "The patch does not fit the value"),
-            Self::MembersUnfit        => (StatusCode::CONFLICT, "members-do-not-fit", "The nodes of the cluster can't be changed so"),
-            Self::ChangesPurged       => (StatusCode::GONE, "changes-purged", "The changes are not kept any more"),
-            Self::PreconditionFailed  => (StatusCode::PRECONDITION_FAILED, "precondition-failed", "A condition did not hold"),
-            Self::TooLarge            => (StatusCode::PAYLOAD_TOO_LARGE, "too-large", "The request is over a limit"),
-            Self::MediaType           => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", "The body has a media type that the operation does not take"),
-            Self::RangeUnfit          => (StatusCode::RANGE_NOT_SATISFIABLE, "range-does-not-fit", "The range lies behind the end of the value"),
-            Self::WrongHost           => (StatusCode::MISDIRECTED_REQUEST, "wrong-host", "The request is for another host"),
-            Self::IdempotencyMismatch => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency-mismatch", "The idempotency key was used for another request"),
-            Self::HeadTooLarge        => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "head-too-large", "The head is too large"),
-            Self::Internal            => (StatusCode::INTERNAL_SERVER_ERROR, "internal", "The server failed"),
-            Self::NotSupported        => (StatusCode::NOT_IMPLEMENTED, "not-supported", "This store can't do that"),
-            Self::Overloaded          => (StatusCode::SERVICE_UNAVAILABLE, "overloaded", "The server is overloaded"),
-            Self::Unavailable         => (StatusCode::SERVICE_UNAVAILABLE, "unavailable", "The server can't serve this now"),
-            Self::OutcomeUnknown      => (StatusCode::GATEWAY_TIMEOUT, "outcome-unknown", "The outcome of the write is unknown"),
-            Self::NoSpace             => (StatusCode::INSUFFICIENT_STORAGE, "no-space", "There is no disk space for the write"),
-        }
-    }
+kinds! {
+    BadRequest          BAD_REQUEST "bad-request" "The request can't be understood"
+    BadKey              BAD_REQUEST "bad-key" "The key is not valid"
+    BadQuery            BAD_REQUEST "bad-query" "A query parameter is not valid"
+    BadJson             BAD_REQUEST "bad-json" "The body is not valid JSON"
+    BadItems            BAD_REQUEST "bad-body" "The body does not have the form that the operation takes"
+    BadCondition        BAD_REQUEST "bad-condition" "A condition is not valid"
+    Unauthorized        UNAUTHORIZED "unauthorized" "A valid token is needed"
+    Forbidden           FORBIDDEN "forbidden" "The caller does not have the right"
+    CrossOrigin         FORBIDDEN "cross-origin" "A page of another origin sent the request"
+    UnknownPath         NOT_FOUND "unknown-path" "There is nothing at this path"
+    KeyNotFound         NOT_FOUND "key-not-found" "The key does not exist"
+    TokenNotFound       NOT_FOUND "token-not-found" "There is no token with this name"
+    MethodNotAllowed    METHOD_NOT_ALLOWED "method-not-allowed" "The path does not take this method"
+    BodyTimeout         REQUEST_TIMEOUT "body-timeout" "The body did not arrive in time"
+    HeadTimeout         REQUEST_TIMEOUT "head-timeout" "The head did not arrive in time"
+    BackupUnderWay      CONFLICT "backup-under-way" "Too many backups are under way"
+    TokensUnfit         CONFLICT "tokens-do-not-fit" "The tokens can't be changed so"
+    Unfit               CONFLICT "patch-does-not-fit" "The patch does not fit the value"
+    MembersUnfit        CONFLICT "members-do-not-fit" "The nodes of the cluster can't be changed so"
+    ChangesPurged       GONE "changes-purged" "The changes are not kept any more"
+    PreconditionFailed  PRECONDITION_FAILED "precondition-failed" "A condition did not hold"
+    TooLarge            PAYLOAD_TOO_LARGE "too-large" "The request is over a limit"
+    MediaType           UNSUPPORTED_MEDIA_TYPE "unsupported-media-type" "The body has a media type that the operation does not take"
+    RangeUnfit          RANGE_NOT_SATISFIABLE "range-does-not-fit" "The range lies behind the end of the value"
+    WrongHost           MISDIRECTED_REQUEST "wrong-host" "The request is for another host"
+    IdempotencyMismatch UNPROCESSABLE_ENTITY "idempotency-mismatch" "The idempotency key was used for another request"
+    RateLimited         TOO_MANY_REQUESTS "rate-limited" "The token allows fewer requests"
+    HeadTooLarge        REQUEST_HEADER_FIELDS_TOO_LARGE "head-too-large" "The head is too large"
+    Internal            INTERNAL_SERVER_ERROR "internal" "The server failed"
+    NotSupported        NOT_IMPLEMENTED "not-supported" "This store can't do that"
+    Overloaded          SERVICE_UNAVAILABLE "overloaded" "The server is overloaded"
+    Unavailable         SERVICE_UNAVAILABLE "unavailable" "The server can't serve this now"
+    OutcomeUnknown      GATEWAY_TIMEOUT "outcome-unknown" "The outcome of the write is unknown"
+    NoSpace             INSUFFICIENT_STORAGE "no-space" "There is no disk space for the write"
 }
 
 /// What is known of a failed write.

@@ -56,7 +56,6 @@ pub struct GuardedIo<S, R> {
 }
 
 impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
-    /// Guards a stream.
     pub fn new(stream: S, watch: Arc<Watch>, timeouts: SendTimeouts, reserve: R) -> Self {
         Self {
             stream,

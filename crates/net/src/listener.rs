@@ -34,7 +34,6 @@ pub struct ListenerOptions {
 /// What a connection may ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Serves {
-    /// Everything.
     All,
     /// One probe.
     Probes,

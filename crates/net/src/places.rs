@@ -36,7 +36,6 @@ const SWEEPS_OF_SLOW: u8 = 2;
 pub struct ConnectionLimit(pub(crate) Arc<Places>);
 
 impl ConnectionLimit {
-    /// Room for this many.
     #[must_use]
     pub fn new(max: usize) -> Self {
         Self(Places::new(max))

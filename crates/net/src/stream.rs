@@ -16,7 +16,6 @@ use tokio_rustls::server::TlsStream;
 /// A connection. One type for both kinds, so that the protocol is compiled once.
 #[derive(Debug)]
 pub enum Stream {
-    /// TCP alone.
     Plain(TcpStream),
     /// TLS over TCP.
     Tls(Box<TlsStream<TcpStream>>),

@@ -25,7 +25,6 @@ pub type TlsConfig = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 pub struct Tls {
     /// Certificate and key.
     pub config: TlsConfig,
-    /// Time for a handshake.
     pub handshake_timeout: Duration,
 }
 

@@ -34,17 +34,8 @@ impl Watch {
     /// Of the connection that has this place.
     #[must_use]
     pub fn new(place: &Place) -> Self {
-        Self {
-            seat: Arc::clone(&place.seat),
-            head: AtomicUsize::new(0),
-            answering: AtomicBool::new(false),
-            ended: AtomicBool::new(false),
-            no_room: AtomicBool::new(false),
-            endless: AtomicBool::new(false),
-            between: AtomicBool::new(false),
-            wanted: AtomicBool::new(false),
-            stays_open: AtomicBool::new(false),
-        }
+        let (head, [answering, ended, no_room, endless, between, wanted, stays_open]) = Default::default();
+        Self { seat: Arc::clone(&place.seat), head, answering, ended, no_room, endless, between, wanted, stays_open }
     }
 
     /// A request has come.

@@ -33,7 +33,6 @@ pub enum BatchItem {
     Stored(Entry),
     /// The key is absent now.
     Deleted {
-        /// The key.
         key: Key,
         /// Whether it was there before.
         was_there: bool,

@@ -10,7 +10,6 @@ use crate::{Right, ServiceError, Session, service::Written};
 /// What was deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeletedRange {
-    /// How many keys.
     pub deleted: usize,
     /// The last key examined, where the range may hold more.
     pub next: Option<Key>,

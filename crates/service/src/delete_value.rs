@@ -9,7 +9,6 @@ use crate::{Right, ServiceError, Session, service::Written};
 /// A delete.
 #[derive(Debug, Clone)]
 pub struct DeleteValue {
-    /// The key.
     pub key: Key,
     /// What must hold for the delete.
     pub condition: Option<Condition>,
@@ -25,7 +24,6 @@ pub enum DeleteAnswer {
         /// Whether this is the answer to an earlier request again.
         replayed: bool,
     },
-    /// The key was absent.
     Absent {
         /// Whether this is the answer to an earlier request again.
         replayed: bool,

@@ -10,19 +10,14 @@ pub enum ServiceError {
     /// A value is over the limit; `item` is its position in a batch.
     #[error("the value has {bytes} bytes; the limit is {limit} (max_value_bytes)")]
     ValueTooLarge {
-        /// Its size.
         bytes: usize,
-        /// The limit.
         limit: usize,
         /// Its position in a batch.
         item: Option<usize>,
     },
     /// A read names too many keys.
     #[error("the read names {keys} keys; the limit is {}", kvstore_types::limits::READ_KEYS_MAX)]
-    TooManyKeys {
-        /// How many.
-        keys: usize,
-    },
+    TooManyKeys { keys: usize },
     /// The idempotency key was used before with another payload.
     #[error("this idempotency key was used before with another payload; send a new key with a new request")]
     IdempotencyMismatch,
@@ -32,7 +27,6 @@ pub enum ServiceError {
     /// The caller does not have the right, or not over these keys.
     #[error("the right {} is missing{}{keys}", right.name(), if keys.is_empty() { "" } else { " for " })]
     Forbidden {
-        /// The right.
         right: Right,
         /// Which keys, and the prefixes that are allowed; empty where it is about none.
         keys: Box<str>,

@@ -7,7 +7,6 @@ use crate::Right;
 /// Rights over the keys with one of some prefixes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// The rights.
     pub rights: Vec<Right>,
     /// The key prefixes; empty for all keys.
     #[serde(default)]

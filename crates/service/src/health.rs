@@ -12,7 +12,6 @@ const PROBE_WAIT: Duration = Duration::from_secs(2);
 /// What a node says of itself.
 #[derive(Debug, Clone)]
 pub struct Health {
-    /// What the store says.
     pub status: Status,
     /// How long a read through the data tier took; `None` if it failed or took too long.
     pub probe: Option<Duration>,

@@ -11,7 +11,6 @@ use crate::{Right, ServiceError, Session, service::Written};
 /// A patch of a key.
 #[derive(Debug, Clone)]
 pub struct PatchValue {
-    /// The key.
     pub key: Key,
     /// What happens to the value.
     pub edit: Edit,
@@ -26,7 +25,6 @@ pub struct PatchValue {
 /// What became of a patch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PatchAnswer {
-    /// The value is stored.
     Stored {
         /// The entry as it is now. A repeat has no value, but that of an increment.
         entry: Entry,

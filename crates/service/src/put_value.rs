@@ -9,11 +9,8 @@ use crate::{Right, ServiceError, Session, service::Written};
 /// A put.
 #[derive(Debug, Clone)]
 pub struct PutValue {
-    /// The key.
     pub key: Key,
-    /// The value.
     pub value: Value,
-    /// When it expires.
     pub expiry: Expiry,
     /// What must hold for the put.
     pub condition: Option<Condition>,
@@ -24,7 +21,6 @@ pub struct PutValue {
 /// What became of a put.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PutAnswer {
-    /// The value is stored.
     Stored {
         /// The entry as it is now.
         entry: Entry,

@@ -18,7 +18,6 @@ pub enum Right {
 }
 
 impl Right {
-    /// All of them.
     pub const ALL: [Self; 4] = [Self::Read, Self::Write, Self::Admin, Self::Metrics];
 
     /// The right's name on the wire.

@@ -97,7 +97,6 @@ impl Service {
         self.clock.wall()
     }
 
-    /// The limits in force.
     #[must_use]
     pub const fn limits(&self) -> &Limits {
         &self.limits

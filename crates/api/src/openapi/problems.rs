@@ -90,12 +90,12 @@ fn meaning(status: u16) -> &'static str {
 /// A write that fails with a 5xx also says what became of it.
 fn example_name(kind: Kind, is_write: bool) -> String {
     let suffix = if is_write && kind.row().0.is_server_error() { "-of-a-write" } else { "" };
-    format!("{}{suffix}", kind.slug())
+    format!("{}{suffix}", kind.row().1)
 }
 
 /// Adds the examples to the parts that the document shares.
 pub(super) fn share(components: &mut Components) {
-    for kind in Kind::ALL {
+    for &kind in Kind::ALL {
         for is_write in [false, true] {
             let only_writes = kind == Kind::OutcomeUnknown;
             if is_write || !only_writes {
@@ -185,7 +185,7 @@ fn faults(kind: Kind) -> Option<Value> {
 /// All kinds as a table, for the document's description.
 pub(super) fn table() -> String {
     let mut table = String::from("| Type | Status | Meaning |\n|---|---|---|\n");
-    for kind in Kind::ALL {
+    for &kind in Kind::ALL {
         let (status, slug, title) = kind.row();
         // Writing to a String can't fail.
         let _ = writeln!(table, "| `{TYPE_PREFIX}{slug}` | {} | {title} |", status.as_u16());

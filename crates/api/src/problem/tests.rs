@@ -7,10 +7,8 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use super::*;
 
 #[test]
-fn each_kind_is_listed_once_and_has_a_type_of_its_own() {
-    let places: Vec<_> = Kind::ALL.iter().map(|kind| *kind as usize).collect();
-    assert_eq!(places, (0..=Kind::NoSpace as usize).collect::<Vec<_>>(), "ALL follows the declaration");
-    let slugs: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.slug()).collect();
+fn each_kind_has_a_type_of_its_own() {
+    let slugs: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.row().1).collect();
     assert_eq!(slugs.len(), Kind::ALL.len(), "{slugs:?}");
 }
 

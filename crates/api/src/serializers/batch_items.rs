@@ -160,15 +160,8 @@ pub(crate) fn parse_batch(body: &[u8], idempotency_key: Option<IdempotencyKey>, 
 /// Goes through a batch that does not fit, and notes every fault of form.
 fn draft_batch<'a>(text: &'a str, faults: &mut Faults) -> Vec<Draft<'a>> {
     let Some([items]) = json::members(text, "", &["items"], faults) else { return Vec::new() };
-    let Some(items) = items else {
-        faults.push("/items", "the member is missing");
-        return Vec::new();
-    };
-    let Some((items, count)) = json::elements(items, "/items", BATCH_ITEMS_MAX, faults) else { return Vec::new() };
-    if count > BATCH_ITEMS_MAX {
-        faults.push("/items", BatchError::TooLong { items: count }.to_string());
-        return Vec::new();
-    }
+    let too_long = |items| BatchError::TooLong { items }.to_string();
+    let items = json::elements(items, "items", BATCH_ITEMS_MAX, too_long, faults).unwrap_or_default();
     let drafts = items.into_iter().enumerate().map(|(index, raw)| {
         let at = format!("/items/{index}");
         let members = json::members(raw.get(), &at, &MEMBERS, faults)?;

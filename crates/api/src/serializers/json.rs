@@ -8,7 +8,7 @@ pub(crate) use kvstore_types::Text;
 use kvstore_types::json_fault;
 use serde::{
     Deserialize, Deserializer,
-    de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor},
+    de::{DeserializeSeed, MapAccess, SeqAccess, Visitor},
 };
 use serde_json::{error::Category, value::RawValue};
 
@@ -117,16 +117,25 @@ pub(crate) fn pointer(at: &str, member: &str) -> String {
     format!("{at}/{}", member.replace('~', "~0").replace('/', "~1"))
 }
 
-/// The raw elements of an array, of which at most `max` are kept, and how many there are.
-pub(crate) fn elements<'a>(raw: &'a RawValue, at: &str, max: usize, faults: &mut Faults) -> Option<(Vec<&'a RawValue>, usize)> {
-    let mut deserializer = serde_json::Deserializer::from_str(raw.get());
-    let elements = raw.get().starts_with('[').then(|| deserializer.deserialize_seq(Elements { max }).ok()).flatten();
-    if elements.is_none() {
-        faults.push(at, "it must be an array");
-    }
-    elements
+/// The raw elements of the body's member `name`, an array that must be there. `too_long` says what is wrong with more than `max`.
+pub(crate) fn elements<'a>(
+    raw: Option<&'a RawValue>,
+    name: &str,
+    max: usize,
+    too_long: impl FnOnce(usize) -> String,
+    faults: &mut Faults,
+) -> Option<Vec<&'a RawValue>> {
+    let detail = match raw.map(|raw| serde_json::Deserializer::from_str(raw.get()).deserialize_seq(Elements { max })) {
+        Some(Ok((elements, count))) if count <= max => return Some(elements),
+        Some(Ok((_, count))) => too_long(count),
+        Some(Err(_)) => "it must be an array".into(),
+        None => "the member is missing".into(),
+    };
+    faults.push(pointer("", name), detail);
+    None
 }
 
+/// Keeps `max` elements at most, and counts all.
 struct Elements {
     max: usize,
 }
@@ -139,18 +148,9 @@ impl<'de> Visitor<'de> for Elements {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Self::Value, A::Error> {
-        let mut kept = Vec::new();
-        while kept.len() < self.max {
-            match sequence.next_element::<&RawValue>()? {
-                Some(raw) => kept.push(raw),
-                None => {
-                    let count = kept.len();
-                    return Ok((kept, count));
-                }
-            }
-        }
-        let mut count = kept.len();
-        while sequence.next_element::<IgnoredAny>()?.is_some() {
+        let (mut kept, mut count) = (Vec::new(), 0);
+        while let Some(raw) = sequence.next_element::<&RawValue>()? {
+            kept.extend((count < self.max).then_some(raw));
             count += 1;
         }
         Ok((kept, count))

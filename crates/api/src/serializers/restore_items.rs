@@ -32,15 +32,7 @@ fn batch(text: &str, faults: &mut Faults) -> Option<RestoreBatch> {
         faults.push("/if_applied_revision", format!("a revision is a whole number up to {RESTORED_NUMBER_MAX}"));
         return None;
     }
-    let Some(items) = items else {
-        faults.push("/items", "the member is missing");
-        return None;
-    };
-    let (raw, count) = json::elements(items, "/items", BATCH_ITEMS_MAX, faults)?;
-    if count > BATCH_ITEMS_MAX {
-        faults.push("/items", BatchError::TooLong { items: count }.to_string());
-        return None;
-    }
+    let raw = json::elements(items, "items", BATCH_ITEMS_MAX, |items| BatchError::TooLong { items }.to_string(), faults)?;
     let before = faults.count();
     let items: Vec<_> = raw.into_iter().enumerate().filter_map(|(index, raw)| item(raw, &format!("/items/{index}"), faults)).collect();
     if faults.count() > before {

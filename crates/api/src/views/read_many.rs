@@ -1,7 +1,5 @@
 //! `POST /read/`: many keys from one snapshot.
 
-use std::borrow::Cow;
-
 use axum::extract::Request;
 use http::StatusCode;
 use kvstore_service::ManyAnswer;
@@ -74,18 +72,11 @@ fn parse_keys(body: &[u8]) -> Result<Vec<Key>, Problem> {
 
 fn keys(text: &str, faults: &mut Faults) -> Vec<Key> {
     let Some([keys]) = json::members(text, "", &["keys"], faults) else { return Vec::new() };
-    let Some(keys) = keys else {
-        faults.push("/keys", "the member is missing");
-        return Vec::new();
-    };
-    let Some((keys, count)) = json::elements(keys, "/keys", READ_KEYS_MAX, faults) else { return Vec::new() };
-    if count > READ_KEYS_MAX {
-        faults.push("/keys", format!("it has {count} keys; the limit is {READ_KEYS_MAX}"));
-        return Vec::new();
-    }
+    let too_long = |count| format!("it has {count} keys; the limit is {READ_KEYS_MAX}");
+    let keys = json::elements(keys, "keys", READ_KEYS_MAX, too_long, faults).unwrap_or_default();
     let parsed = keys.into_iter().enumerate().filter_map(|(index, raw)| {
         let at = || format!("/keys/{index}");
-        let text: Cow<'_, str> = json::member::<String>(raw, at, "a string", faults)?.into();
+        let json::Text(text) = json::member(raw, at, "a string", faults)?;
         Key::new(&text).map_err(|error| faults.push(at(), error.to_string())).ok()
     });
     parsed.collect()
