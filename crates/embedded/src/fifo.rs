@@ -28,6 +28,11 @@ impl<J> Fifo<J> {
         self.jobs.first_entry().filter(|first| fits(first.get())).map(|first| first.remove())
     }
 
+    /// Takes the last job.
+    pub(crate) fn pop_newest(&mut self) -> Option<J> {
+        self.jobs.pop_last().map(|(_, job)| job)
+    }
+
     /// Takes a job out of the queue. `None` where its turn has come before.
     pub(crate) fn remove(&mut self, place: u64) -> Option<J> {
         self.jobs.remove(&place)

@@ -7,6 +7,8 @@
 //! its allocator's memory, where taking turns would leave memory with every thread.
 //! A thread that has read a large answer ends, and another takes its place: the allocator keeps what a thread had, also once the answer is
 //! sent, until that thread allocates again or ends.
+//! Reads are served in their order until callers give up waiting. The oldest read is then the next to be given up, and a disk that
+//! serves it works for no client, so newer ones go first (adaptive LIFO).
 //! They know nothing of engines; a read brings what it needs, so that an idle thread keeps no data directory open.
 
 use std::{sync::Arc, time::Duration};
@@ -25,6 +27,10 @@ type Job = Box<dyn FnOnce() -> u64 + Send>;
 
 /// What a thread may have read and go on. A page of many small entries takes less: a walk through the data stays on one thread.
 const LARGE_BYTES: u64 = 4 << 20;
+/// Reads that are served newest first for each one that was given up.
+const LIFO_READS_PER_ABANDONED: usize = 4;
+/// One turn in so many goes to the oldest read all the same, so that a patient caller does not starve.
+const FIFO_TURN: usize = 16;
 
 /// A bounded number of threads, and the queue before them.
 pub(crate) struct ReaderThreads(Arc<PoolState>);
@@ -41,6 +47,9 @@ struct ReadQueue {
     asleep: Vec<Arc<Condvar>>,
     /// A thread was woken and has not taken a read yet.
     waking: bool,
+    /// Reads still to be served newest first.
+    lifo_reads: usize,
+    turn: usize,
     stopped: bool,
 }
 
@@ -101,7 +110,7 @@ struct QueueSlot<'a> {
 impl Drop for QueueSlot<'_> {
     fn drop(&mut self) {
         // Freed after the lock is given back.
-        let _read = self.number.and_then(|number| self.shared.state.lock().jobs.remove(number));
+        let _read = self.number.and_then(|number| self.shared.state.lock().abandon(number));
     }
 }
 
@@ -118,6 +127,20 @@ impl Drop for ReaderThreads {
 }
 
 impl ReadQueue {
+    /// Takes out a read whose caller has gone, unless it has begun.
+    fn abandon(&mut self, number: u64) -> Option<Job> {
+        let job = self.jobs.remove(number);
+        self.lifo_reads = (self.lifo_reads + LIFO_READS_PER_ABANDONED).min(self.jobs.len());
+        job
+    }
+
+    fn next(&mut self) -> Option<Job> {
+        self.turn = (self.turn + 1) % FIFO_TURN;
+        let is_lifo = self.lifo_reads > 0 && self.turn > 0;
+        self.lifo_reads = self.lifo_reads.saturating_sub(1);
+        if is_lifo { self.jobs.pop_newest() } else { self.jobs.pop_if(|_| true) }
+    }
+
     /// Takes out the thread to wake, unless one is on its way: that one wakes the next if there is need.
     fn wake(&mut self) -> Option<Arc<Condvar>> {
         if self.waking {
@@ -153,7 +176,7 @@ impl PoolState {
         let wake = Arc::new(Condvar::new());
         let mut state = self.state.lock();
         while !state.stopped {
-            if let Some(job) = state.jobs.pop_if(|_| true) {
+            if let Some(job) = state.next() {
                 let sleeper = if state.jobs.is_empty() { None } else { state.wake() };
                 drop(state);
                 if let Some(sleeper) = sleeper {
@@ -216,6 +239,43 @@ mod tests {
             let all = futures_util::future::try_join_all((0..THREADS).map(|_| one()));
             timeout(Duration::from_secs(10), all).await.expect("none waits for another's end").expect("no error");
         }
+    }
+
+    /// Of the reads that a disk makes at one a tick, each taking 16, the share that ends in time; and the longest wait of a read.
+    /// `clients` ask again after an answer, and after `patience` ticks without one; the first of them never gives up.
+    fn simulate(clients: usize, patience: usize) -> (f64, usize) {
+        const TICKS: usize = 6_000;
+        let (mut queue, mut at_disk) = (ReadQueue::default(), std::collections::VecDeque::new());
+        let ask = |queue: &mut ReadQueue, client: usize, now: usize| (queue.jobs.push(Box::new(move || client as u64)), now);
+        let age = |client| (clients - client) * clients.min(patience) / clients;
+        let mut asked: Vec<_> = (0..clients).map(|client| ask(&mut queue, client, patience - age(client))).collect();
+        let (mut in_time, mut longest) = (0, 0);
+        for now in patience..patience + TICKS {
+            for (client, read) in asked.iter_mut().enumerate().skip(1).filter(|(_, (_, since))| now - since >= patience) {
+                queue.abandon(read.0);
+                *read = ask(&mut queue, client, now);
+            }
+            let client = queue.next().expect("an overloaded disk")() as usize;
+            at_disk.push_back((client, asked[client]));
+            if at_disk.len() > 16
+                && let Some((client, (_, since))) = at_disk.pop_front().filter(|(client, read)| asked[*client] == *read)
+            {
+                (in_time, longest) = (in_time + 1, longest.max(now - since));
+                asked[client] = ask(&mut queue, client, now);
+            }
+            longest = longest.max(now - asked[0].1);
+        }
+        (f64::from(in_time) / TICKS as f64, longest)
+    }
+
+    #[test]
+    fn an_overloaded_disk_does_not_read_for_callers_that_are_about_to_give_up() {
+        for clients in [220, 300, 800] {
+            let (goodput, longest) = simulate(clients, 200);
+            assert!(goodput > 0.8 && longest <= 400, "{clients} clients: goodput {goodput}, the patient one waited {longest}");
+        }
+        let (goodput, longest) = simulate(100, 200);
+        assert!(goodput > 0.99 && longest <= 116, "without time-outs: goodput {goodput}, the longest wait {longest}");
     }
 
     #[tokio::test]
