@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use kvstore_embedded::open_memory_within;
 use kvstore_service::{Budget, Demand, Grant, Limits, NewToken, Reason, Right, Service, Unauthenticated};
 use kvstore_storage::{Clock, ManualClock};
-use kvstore_types::{Consistency, Timestamp};
+use kvstore_types::{Consistency, Key, Projection, Timestamp};
 use serde_json::json;
 
 use crate::{
@@ -36,29 +36,37 @@ fn nodes(budget: &Budget, clock: &Arc<SteppedClock>) -> [Service; 2] {
     })
 }
 
-/// Makes a token for five minutes, whose record is larger than what is read without the budget.
-async fn large_token(service: &Service) -> String {
-    let grant = Grant { rights: vec![Right::Read], prefixes: (0..500).map(|number| format!("{number:0200}").into()).collect() };
-    let token = NewToken { name: "a".into(), grants: vec![grant], ttl_seconds: Some(300), requests_per_second: None };
+/// Makes a token for five minutes.
+async fn new_token(service: &Service, name: String) -> String {
+    let grant = Grant { rights: vec![Right::Read], prefixes: vec!["a".repeat(200).into()] };
+    let token = NewToken { name, grants: vec![grant], ttl_seconds: Some(300), requests_per_second: None };
     let own = service.known_tokens().caller(Some(b"own")).unwrap();
     service.enter(&own, Demand::Control).unwrap().create_token(token).await.unwrap().1
 }
 
 #[tokio::test]
-async fn tokens_are_not_refused_while_the_memory_budget_is_used_up() {
+async fn two_hundred_tokens_are_not_refused_while_the_memory_budget_is_used_up() {
     let budget = Budget::new(1 << 20);
     let [first, second] = nodes(&budget, &Arc::new(SteppedClock(ManualClock::at(START))));
-    let secret = large_token(&first).await;
+    let mut secrets = Vec::new();
+    for number in 0..200 {
+        secrets.push(new_token(&first, format!("t{number}")).await);
+    }
     let _all: Vec<_> = std::iter::from_fn(|| budget.reserve(1024)).collect();
     second.learn_tokens(Consistency::Linearizable).await;
-    assert_eq!(second.known_tokens().caller(Some(secret.as_bytes())).err(), None);
+    let key = Key::new(&"a".repeat(200)).unwrap();
+    for secret in secrets {
+        let caller = second.known_tokens().caller(Some(secret.as_bytes())).unwrap();
+        let session = second.enter(&caller, Demand::Entries { bytes: 0 }).unwrap();
+        session.read_value(&key, Projection::Full, Consistency::Linearizable).await.unwrap();
+    }
 }
 
 #[tokio::test]
 async fn tokens_and_links_do_not_outlive_their_end_after_the_clock_was_set() {
     let clock = Arc::new(SteppedClock(ManualClock::at(START)));
     let [service, _] = nodes(&Budget::default(), &clock);
-    let secret = large_token(&service).await;
+    let secret = new_token(&service, "a".into()).await;
     let own = service.known_tokens().caller(Some(b"own")).unwrap();
     let signature = service.enter(&own, Demand::Control).unwrap().sign("/a", 300).unwrap().unwrap();
     let refusals =
