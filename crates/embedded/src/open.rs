@@ -64,7 +64,7 @@ pub fn open_cluster(config: &EmbeddedConfig, clock: Arc<dyn Clock>, membership: 
     }
     let parts = Parts { id, engine: Arc::new(engine), log, raft_log, proposals, budget: config.budget.clone() };
     let started = ClusterStore::start(parts, membership, clock, config.reclaim_every);
-    let (store, accept) = started.map_err(|error| OpenError::Other(error.to_string()))?;
+    let (store, accept) = started.map_err(|error| error.downcast().unwrap_or_else(|error| OpenError::Other(error.to_string())))?;
     Ok((store, accept))
 }
 
@@ -135,7 +135,7 @@ pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(),
     let other = |error: EngineError| OpenError::Other(error.to_string());
     let (engine, id) = (Arc::new(engine), data_dir::new_id().map_err(|error| OpenError::Other(error.to_string()))?);
     let replica: Arc<dyn Replica> = Arc::clone(&engine) as _;
-    let state = StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), proposals).map_err(other)?;
+    let state = StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), proposals, raft_log.passed_over()).map_err(other)?;
     catch_up(&*replica, &raft_log, &state, u64::MAX)?;
     let url = url.map(str::to_owned).or_else(|| state.url_of(before));
     let url = url.ok_or_else(|| OpenError::Other("it was never a part of a cluster".into()))?;

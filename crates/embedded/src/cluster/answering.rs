@@ -14,12 +14,13 @@ use super::{
     link::Answers,
     member::{Member, from_writer},
     messages::{
-        self, APPEND, CHANGE_MEMBERS, FAILED, PRE_VOTE, READ_INDEX, RESTORE, SNAPSHOT_END, SNAPSHOT_PIECE, TRANSFER, VOTE, WHO, WRITE,
+        self, APPEND, CHANGE_MEMBERS, FAILED, PRE_VOTE, READ_INDEX, RESTORE, SNAPSHOT_END, SNAPSHOT_OFFER, SNAPSHOT_PIECE, TRANSFER, VOTE,
+        WHO, WRITE,
     },
     read_barrier::encode_read_index,
     replica::Replica,
 };
-use crate::writer::Writer;
+use crate::{engine::WriteAvailability, writer::Writer};
 
 /// How long another node's write waits for memory. Then it is taken all the same: that node has waited with it, and holds it too.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -53,7 +54,9 @@ impl<E: Replica> Member<E> {
         match kind {
             APPEND => {
                 let request = messages::decode_append(&body).map_err(garbled)?;
-                Ok(messages::encode_appended(&self.raft.append_entries(request).await.map_err(failed)?))
+                let answer = self.intake.append(request).await?;
+                let is_short_of_room = matches!(self.engine.room(), WriteAvailability::Low(_) | WriteAvailability::Full(_));
+                Ok(messages::encode_appended(&answer, is_short_of_room))
             }
             VOTE => {
                 let request = messages::decode_vote(&body).map_err(garbled)?;
@@ -68,14 +71,17 @@ impl<E: Replica> Member<E> {
                 let transferred = self.raft.handle_transfer_leader(request).await.map_err(failed)?;
                 transferred.map(|()| Bytes::new()).map_err(failed)
             }
+            SNAPSHOT_OFFER => {
+                let taken = tokio::task::block_in_place(|| self.snapshots.inbox.take_offer(&body));
+                taken.map(|()| Bytes::new()).map_err(failed)
+            }
             SNAPSHOT_PIECE => {
-                let taken = tokio::task::block_in_place(|| self.snapshots.take_piece(&body));
+                let taken = tokio::task::block_in_place(|| self.snapshots.inbox.take_piece(&body));
                 taken.map(|()| Bytes::new()).map_err(failed)
             }
             SNAPSHOT_END => {
-                let (vote, snapshot) = tokio::task::block_in_place(|| self.snapshots.finish(&body)).map_err(failed)?;
-                let answer = self.raft.install_full_snapshot(vote, snapshot).await.map_err(failed)?;
-                Ok(messages::encode_own_vote(&answer.vote))
+                let (vote, snapshot) = self.snapshots.finish(&body).await.map_err(failed)?;
+                Ok(messages::encode_own_vote(&self.intake.install(vote, snapshot).await?))
             }
             READ_INDEX => Ok(encode_read_index(self.read_index().await)),
             WRITE => {

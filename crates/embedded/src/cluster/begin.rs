@@ -7,7 +7,7 @@ use openraft::BasicNode;
 
 use super::{
     codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, encode_stored_membership},
-    raft_log::RaftLog,
+    raft_log::{RaftLog, is_purged},
     raft_types::{Membership, StoredMembership},
     replica::Replica,
     state_machine::StateMachine,
@@ -33,11 +33,28 @@ pub(crate) fn alone(identity: &str, url: &str) -> Result<ClusterMeta, OpenError>
     Ok(vec![(MEMBERSHIP_NAME.to_owned(), membership), (CLUSTER_NAME.to_owned(), number)])
 }
 
+/// What to do where a member's tables end before its log begins.
+const HOLE_IN_A_MEMBER: &str = "Never put back a member's disk, or a part of it, from an older copy. If the other nodes serve without this one, \
+    empty its data directory, start it, and have it replaced (`kvstore cluster replace`). If they do not, keep the directory as it is";
+/// The same where no other node is known.
+const HOLE_IN_THE_ONLY_NODE: &str = "By its tables this is the only node of its cluster, so keep its data directory as it is. Bring back the \
+    tables (db-*) that belong to this log, or restore a backup into a new directory. Never put back a part of a member's disk from an older copy";
+
 /// Applies entries of a node's log up to before an index, piece by piece.
+///
+/// # Errors
+/// [`OpenError::Incomplete`] where the tables end before the log begins.
 pub(crate) fn catch_up(replica: &dyn Replica, log: &RaftLog, state: &StateMachine, end: u64) -> Result<(), OpenError> {
     let other = |error: String| OpenError::Other(error);
     loop {
-        let mut piece = log.read_piece(replica.applied().number).map_err(|error| other(error.to_string()))?;
+        // Also where nothing is known to be committed: the read finds a hole.
+        let mut piece = log.read_piece(replica.applied().number..u64::MAX).map_err(|error| {
+            if !is_purged(&error) {
+                return other(error.to_string());
+            }
+            let advice = if state.is_alone() { HOLE_IN_THE_ONLY_NODE } else { HOLE_IN_A_MEMBER };
+            OpenError::Incomplete(format!("this node's tables are older than its log, so a part of the data is missing: {error}. {advice}"))
+        })?;
         piece.retain(|entry| entry.log_id.index < end);
         if piece.is_empty() {
             return Ok(());

@@ -1,4 +1,5 @@
-//! The change feed's way into the cluster's log: by the index of entries, which is the same on every node.
+//! The change feed's way into the cluster's log: by the index of entries, which is the same on every node. An entry that was passed over
+//! is a record without changes.
 
 use std::{collections::VecDeque, io};
 
@@ -7,8 +8,7 @@ use kvstore_types::FeedCursor;
 use openraft::EntryPayload;
 
 use super::{
-    codec,
-    raft_log::RaftLog,
+    raft_log::{RaftLog, is_purged},
     raft_types::{Entry, record_id},
 };
 use crate::log::{
@@ -29,47 +29,60 @@ struct Entries<'a> {
     piece: VecDeque<Entry>,
 }
 
+impl Entries<'_> {
+    /// An entry, unless the log does not have it. Earlier ones are forgotten.
+    fn entry(&mut self, index: u64) -> io::Result<Option<&Entry>> {
+        while self.piece.pop_front_if(|entry| entry.log_id.index < index).is_some() {}
+        if self.piece.front().is_none_or(|entry| entry.log_id.index != index) {
+            self.piece = match self.log.read_piece(index..u64::MAX) {
+                Err(error) if is_purged(&error) => VecDeque::new(),
+                read => read?.into(),
+            };
+        }
+        Ok(self.piece.front().filter(|entry| entry.log_id.index == index))
+    }
+
+    /// The term of the entry before this one, which may be the last one that was purged.
+    fn term_before(&mut self, index: u64) -> io::Result<Option<u64>> {
+        let Some(before) = index.checked_sub(1) else { return Ok(Some(0)) };
+        let id = self.entry(before)?.map(|entry| entry.log_id).or_else(|| self.log.purged());
+        Ok(id.filter(|id| id.index == before).map(|id| id.leader_id.term))
+    }
+}
+
 impl HistoryReader for Entries<'_> {
     fn record_after(
         &mut self,
         from: &FeedCursor,
         wants_values: &mut dyn FnMut(&Record) -> bool,
     ) -> io::Result<Option<(Record, LogOffset)>> {
-        // Records are counted from 1, and entries from 0: this is the entry before the one that is read.
-        let before = from.record.checked_sub(1);
-        while self.piece.front().is_some_and(|entry| Some(entry.log_id.index) < before) {
-            self.piece.pop_front();
-        }
-        let first = before.unwrap_or(0);
-        if self.piece.front().is_none_or(|entry| entry.log_id.index != first) || self.piece.len() < 2 {
-            self.piece = self.log.read_piece(first)?.into();
-        }
-        let mut entries = self.piece.iter();
-        let predecessor_run = if before.is_some() { entries.next().map(|entry| entry.log_id.leader_id.term) } else { Some(0) };
-        let Some((predecessor_run, entry)) = predecessor_run.zip(entries.next()) else { return Ok(None) };
-        if entry.log_id.index != from.record {
-            return Ok(None);
-        }
+        // Records are counted from 1, and entries from 0.
+        let index = from.record;
+        let Some(took_effect) = self.log.passed_over().took_effect(index) else { return Ok(None) };
+        let Some(predecessor_run) = self.term_before(index)? else { return Ok(None) };
+        let Some(entry) = self.entry(index)? else { return Ok(None) };
+        let proposal = match &entry.payload {
+            EntryPayload::Normal(proposal) if took_effect => Some(proposal),
+            _ => None,
+        };
+        let values = proposal.into_iter().flat_map(|proposal| proposal.record.values());
         let mut record = Record {
             id: record_id(&entry.log_id),
             predecessor_run,
-            heads: heads(entry),
+            heads: proposal.map_or_else(no_changes, |proposal| proposal.heads.clone()),
             values: Bytes::new(),
-            values_len: codec::values(entry).map(|value| value.len() as u64).sum(),
+            values_len: values.clone().map(|value| value.len() as u64).sum(),
         };
         if wants_values(&record) {
-            let mut values = BytesMut::with_capacity(usize::try_from(record.values_len).map_err(io::Error::other)?);
-            codec::values(entry).for_each(|value| values.extend_from_slice(value));
-            record.values = values.freeze();
+            let mut joined = BytesMut::with_capacity(usize::try_from(record.values_len).map_err(io::Error::other)?);
+            values.for_each(|value| joined.extend_from_slice(value));
+            record.values = joined.freeze();
         }
         Ok(Some((record, LogOffset::default())))
     }
 }
 
-fn heads(entry: &Entry) -> Bytes {
-    if let EntryPayload::Normal(proposal) = &entry.payload {
-        return proposal.heads.clone();
-    }
+fn no_changes() -> Bytes {
     let mut heads = Vec::new();
     CommitRecord::default().encode_heads(&mut heads);
     heads.into()

@@ -1,20 +1,165 @@
-//! How much of the cluster's log a node keeps: what a restart needs, and what is kept for listeners and for nodes that are behind.
+//! Retention of the cluster's log: the one place that decides what holds it, and up to which limit. It goes file by file, oldest first.
+//!
+//! | Holder | Holds | Limit |
+//! |---|---|---|
+//! | a restart | what is not in tables | the write buffers |
+//! | listeners, and nodes that are away | the newest changes | `ChangesKept` |
+//! | a follower | what it lacks, while it takes entries | the size of the data on top: beyond it, a copy is cheaper |
+//! | a copy | what follows it, until its node has caught up | the same |
+//!
+//! Followers and copies get half of the room above the free-space floor at most. Below the floor only a restart holds anything.
 
-use super::{member::Member, replica::Replica};
+use std::time::{Duration, Instant};
+
+use openraft::{LogIdOptionExt as _, async_runtime::WatchReceiver as _};
+
+use super::{
+    followers::{Need, Transfer},
+    member::Member,
+    raft_log::LogFile,
+    replica::Replica,
+};
+use crate::{config::ChangesKept, disk::reserve, mutant};
+
+/// What a follower may hold beyond the changes that are kept, however small the data are.
+const FOLLOWER_BYTES_MIN: u64 = 128 << 20;
+/// A follower that has taken no entries for so long holds nothing.
+const FOLLOWER_IDLE_MAX: Duration = Duration::from_secs(5);
+/// The same for a copy.
+const COPY_BYTES_MIN: u64 = 1 << 30;
+/// After a copy a node is given longer: its hold is worth all that was sent.
+const COPY_IDLE_MAX: Duration = Duration::from_secs(60);
+/// How long Raft may take to note a snapshot. Then it is asked again with the next round.
+const SNAPSHOT_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// All that holds the log at one moment.
+struct Holders {
+    /// How many entries are in tables.
+    persisted: u64,
+    kept: ChangesKept,
+    nodes: Vec<Need>,
+    /// The size of the tables.
+    data_bytes: u64,
+    /// How large the log could be before the disk is down to its floor.
+    room_bytes: u64,
+    /// What has to be freed on the disk.
+    missing_bytes: u64,
+}
+
+impl Holders {
+    fn hold(&self, file: &LogFile) -> bool {
+        let for_restart = file.end > self.persisted && !mutant::is("purges-what-is-in-no-table");
+        let for_listeners = file.later_bytes < self.kept.bytes && file.age <= self.kept.age;
+        let gives_way = file.earlier_bytes < self.missing_bytes;
+        for_restart || !gives_way && (for_listeners || self.nodes.iter().any(|need| self.node_holds(need, file)))
+    }
+
+    fn node_holds(&self, need: &Need, file: &LogFile) -> bool {
+        let (bytes_min, idle_max) = match need.transfer {
+            Transfer::Copy if mutant::is("purges-during-a-copy") => return false,
+            Transfer::Copy => (COPY_BYTES_MIN, COPY_IDLE_MAX),
+            Transfer::Entries => (FOLLOWER_BYTES_MIN, FOLLOWER_IDLE_MAX),
+        };
+        let bytes_max = self.data_bytes.max(bytes_min).saturating_add(self.kept.bytes).min(self.room_bytes / 2);
+        need.from < file.end && need.idle <= idle_max && file.later_bytes < bytes_max
+    }
+}
 
 impl<E: Replica> Member<E> {
-    /// Lets go of the oldest file of the log where it is not needed.
+    /// Purges the files of the log that nothing holds, and removes what broken transfers left. Ends the node where its log has failed.
     pub(super) async fn bound_log(&self) {
-        let persisted = match self.engine.persisted() {
-            Ok(persisted) => persisted.number,
+        let log = &self.log.raft_log;
+        if let Some(failure) = log.failure() {
+            return self.state.fail(failure);
+        }
+        let holders = tokio::task::block_in_place(|| {
+            self.snapshots.inbox.remove_if_idle(Instant::now());
+            self.engine.persisted().map(|persisted| self.holders(persisted.number))
+        });
+        let holders = match holders {
+            Ok(holders) => holders,
             Err(error) => return tracing::warn!(%error, "log files stay: it can't be read how much of them is in tables"),
         };
-        let Some(upto) = self.log.needless(persisted) else { return };
-        // Raft purges what a snapshot has; ours is the state itself, so it only has to be told.
-        let triggers = self.raft.trigger();
-        if triggers.snapshot().await.is_ok() {
-            // A node that is down delays it; then it is asked for again.
-            let _ = triggers.purge_log(upto).await;
+        let needless = log.oldest_files_while(|file| !holders.hold(file)).map_or(0, |file| file.end);
+        // Also with nothing to purge: on a full disk the state machine waits, and notes no snapshot.
+        let end = needless.min(self.snapshot_until(holders.persisted.max(needless)).await);
+        if let Some(last) = end.checked_sub(1).filter(|last| log.purged().is_none_or(|purged| purged.index < *last))
+            && self.raft.trigger().purge_log(last).await.is_ok()
+        {
+            log.followers().give_up_before(end);
+        }
+    }
+
+    fn holders(&self, persisted: u64) -> Holders {
+        let log = &self.log.raft_log;
+        let (log_bytes, floor_bytes) = (log.figures().bytes(), self.engine.floor_bytes());
+        let (free_bytes, used_bytes) = self.engine.disk().map_or((u64::MAX, 0), |disk| (disk.free_bytes, disk.used_bytes));
+        // A quota has no number that could be asked for.
+        let refused_bytes = if log.is_full() || self.engine.refusal().is_some() { reserve::RUNNING_BYTES } else { 0 };
+        Holders {
+            persisted,
+            kept: log.changes_kept(),
+            nodes: log.followers().needs(),
+            data_bytes: used_bytes.saturating_sub(log_bytes),
+            room_bytes: free_bytes.saturating_add(log_bytes).saturating_sub(floor_bytes),
+            missing_bytes: floor_bytes.saturating_sub(free_bytes).max(refused_bytes).max(self.snapshots.inbox.missing_bytes()),
+        }
+    }
+
+    /// Raft purges only what a snapshot has. Ours is the state itself, so it costs nothing. Gives the number of entries that it is known to have.
+    async fn snapshot_until(&self, end: u64) -> u64 {
+        let known = || self.raft.metrics().borrow_watched().snapshot.next_index();
+        if known() < end && self.raft.trigger().snapshot().await.is_ok() {
+            let _ = self.raft.wait(Some(SNAPSHOT_WAIT_MAX)).metrics(|now| now.snapshot.next_index() >= end, "a snapshot").await;
+        }
+        known()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const FILES: u64 = 100;
+
+    fn holders() -> Holders {
+        let kept = ChangesKept { bytes: 256 * MIB, age: Duration::from_secs(3_600) };
+        Holders { persisted: u64::MAX, kept, nodes: Vec::new(), data_bytes: 0, room_bytes: u64::MAX, missing_bytes: 0 }
+    }
+
+    /// The MiB that stay of a log with files of 64 MiB and ten entries, one for each minute.
+    fn kept_mib(holders: &Holders) -> u64 {
+        let file = |number: u64| {
+            let later = FILES - 1 - number;
+            let age = Duration::from_secs(60 * later);
+            LogFile { end: 10 * (number + 1), earlier_bytes: number * 64 * MIB, later_bytes: later * 64 * MIB, age }
+        };
+        64 * (0..FILES).map(file).skip_while(|file| !holders.hold(file)).count() as u64
+    }
+
+    fn with_node(transfer: Transfer, from: u64, idle_seconds: u64) -> Holders {
+        Holders { nodes: vec![Need { transfer, from, idle: Duration::from_secs(idle_seconds) }], ..holders() }
+    }
+
+    #[test]
+    fn each_holder_has_its_limit() {
+        let short = ChangesKept { age: Duration::from_secs(90), ..holders().kept };
+        for (what, holders, mib) in [
+            ("listeners, by size", holders(), 256),
+            ("listeners, by age", Holders { kept: short, ..holders() }, 128),
+            ("a restart", Holders { persisted: 905, ..holders() }, 640),
+            ("a follower, what it lacks", with_node(Transfer::Entries, 950, 0), 320),
+            ("a follower that is slow for good", with_node(Transfer::Entries, 0, 0), 384),
+            ("a follower that takes nothing", with_node(Transfer::Entries, 0, 6), 256),
+            ("a copy of a small store", with_node(Transfer::Copy, 0, 6), 1_280),
+            ("a copy of a large store", Holders { data_bytes: 4_096 * MIB, ..with_node(Transfer::Copy, 0, 0) }, 4_352),
+            ("a copy on a small disk", Holders { room_bytes: 1_024 * MIB, ..with_node(Transfer::Copy, 0, 0) }, 512),
+            ("a node that is gone after its copy", with_node(Transfer::Copy, 0, 61), 256),
+            ("a disk that misses some room", Holders { missing_bytes: 97 * 64 * MIB + 1, ..holders() }, 128),
+            ("a full disk", Holders { missing_bytes: u64::MAX, persisted: 995, ..with_node(Transfer::Copy, 0, 0) }, 64),
+        ] {
+            assert_eq!(kept_mib(&holders), mib, "{what}");
         }
     }
 }

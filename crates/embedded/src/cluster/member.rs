@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     batch_codec::{Answer, Sent, decode_answer, encode_batch, encode_restore},
+    intake::Intake,
     introduction::Contacts,
     leader::Leader,
     link::CallError,
@@ -44,6 +45,7 @@ pub(crate) struct Member<E: Replica> {
     pub(super) state: StateMachine,
     pub(super) peers: Arc<Peers>,
     pub(super) snapshots: Snapshots,
+    pub(super) intake: Intake,
     pub(super) contacts: Contacts,
     /// It counts the time of the cluster: that of its leader.
     pub(super) clock: Arc<dyn Clock>,
@@ -94,11 +96,21 @@ impl<E: Replica> Member<E> {
     }
 
     pub(super) async fn write_here(&self, writer: Arc<Writer<E>>, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+        if !batch.only_deletes() {
+            self.check_room_of_majority()?;
+        }
         writer.write(batch, &self.reads).await.map_err(|error| self.blame_quorum(error))
     }
 
     pub(super) async fn restore_here(&self, writer: Arc<Writer<E>>, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        self.check_room_of_majority()?;
         writer.restore(batch).await.map_err(|error| self.blame_quorum(error))
+    }
+
+    /// Keeps the disks of the others from running full, as the writer does with this node's.
+    fn check_room_of_majority(&self) -> Result<(), StoreError> {
+        let voters = || self.raft.server_metrics().borrow_watched().membership_config.voter_ids().collect();
+        Ok(self.log.raft_log.followers().check_room(voters)?)
     }
 
     /// The committer can't tell a missing majority from a slow disk: corrects its reason where no majority has answered lately.

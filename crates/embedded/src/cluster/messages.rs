@@ -44,6 +44,7 @@ messages! {
     TRANSFER        5 since 1
     SNAPSHOT_PIECE  6 since 1
     SNAPSHOT_END    7 since 1
+    SNAPSHOT_OFFER  8 since 2
     WRITE          16 since 1
     RESTORE        17 since 1
     READ_INDEX     18 since 1
@@ -77,7 +78,8 @@ pub(crate) fn decode_append(body: &Bytes) -> Result<AppendEntriesRequest<Types>,
     Ok(AppendEntriesRequest { vote, prev_log_id, entries: entries.collect::<Result<_, _>>()?, leader_commit })
 }
 
-pub(crate) fn encode_appended(answer: &AppendEntriesResponse<Types>) -> Bytes {
+/// The answer to an append. Since version 2 it ends with whether the node's disk is short of room.
+pub(crate) fn encode_appended(answer: &AppendEntriesResponse<Types>, is_short_of_room: bool) -> Bytes {
     let mut out = Vec::with_capacity(32);
     match answer {
         AppendEntriesResponse::Success => out.push(0),
@@ -91,18 +93,20 @@ pub(crate) fn encode_appended(answer: &AppendEntriesResponse<Types>) -> Bytes {
             put_vote(&mut out, Some(vote));
         }
     }
+    out.push(u8::from(is_short_of_room));
     out.into()
 }
 
-pub(crate) fn decode_appended(mut body: &[u8]) -> Result<AppendEntriesResponse<Types>, DecodeError> {
+pub(crate) fn decode_appended(mut body: &[u8]) -> Result<(AppendEntriesResponse<Types>, bool), DecodeError> {
     let body = &mut body;
-    match body.take_u8()? {
+    let answer = match body.take_u8()? {
         0 => Ok(AppendEntriesResponse::Success),
         1 => Ok(AppendEntriesResponse::PartialSuccess(take_log_id(body)?)),
         2 => Ok(AppendEntriesResponse::Conflict),
         3 => Ok(AppendEntriesResponse::HigherVote(take_vote(body)?.ok_or(DecodeError::OutOfRange)?)),
         _ => Err(DecodeError::OutOfRange),
-    }
+    };
+    Ok((answer?, body.first() == Some(&1)))
 }
 
 pub(crate) fn encode_vote(request: &VoteRequest<Types>) -> Bytes {

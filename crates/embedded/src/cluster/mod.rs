@@ -9,9 +9,11 @@ mod batch_codec;
 mod begin;
 mod codec;
 mod contacts;
+mod followers;
 mod formation;
 mod handshake;
 mod history;
+mod intake;
 mod introduction;
 mod leader;
 mod leadership;
@@ -22,6 +24,7 @@ mod membership;
 mod messages;
 mod network;
 mod parts_codec;
+mod passed_over;
 mod peers;
 mod proposals;
 mod quorum_log;
@@ -39,7 +42,7 @@ pub(crate) use self::{
     quorum_log::QuorumLog,
     raft_log::{RaftLog, check as check_log},
     raft_types::entry_id,
-    replica::Replica,
+    replica::{CopyOrigin, Replica},
     state_machine::StateMachine,
     store::{ClusterStore, Parts},
 };

@@ -25,8 +25,9 @@ use super::{
     link::CallError,
     messages::{self, APPEND, FAILED, PRE_VOTE, TRANSFER, VOTE},
     peers::{Peers, Purpose},
+    raft_log::RaftLog,
     raft_types::{Types, Vote},
-    snapshot::{Snapshot, SnapshotData, Snapshots},
+    snapshot::{Recipient, Snapshot, SnapshotData, Snapshots},
 };
 
 /// How long a voter counts as slow after a vote that came too late, and how long its early vote is waited for.
@@ -37,13 +38,15 @@ const SLOW_VOTER: Duration = Duration::from_secs(5);
 pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     pub(crate) snapshots: Snapshots,
+    pub(crate) log: RaftLog,
 }
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, id: u64, node: &BasicNode) -> Connection {
-        Connection { peers: Arc::clone(&self.peers), snapshots: self.snapshots.clone(), id, url: node.addr.clone() }
+        let Self { peers, snapshots, log } = self.clone();
+        Connection { peers, snapshots, log, failed_copies: 0, id, url: node.addr.clone() }
     }
 }
 
@@ -51,6 +54,9 @@ impl RaftNetworkFactory<Types> for Network {
 pub(crate) struct Connection {
     peers: Arc<Peers>,
     snapshots: Snapshots,
+    log: RaftLog,
+    /// Tries to send the node a copy that failed in a row.
+    failed_copies: u32,
     id: u64,
     url: String,
 }
@@ -88,14 +94,24 @@ impl RaftNetworkV2<Types> for Connection {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        // The library reads the commit index after it has checked its term, so it may be that of a later one.
+        if self.log.term() > request.vote.leader_id.term {
+            return Err(unreachable(&CallError::NotSent("this node's term is over".into())));
+        }
         let body = messages::encode_append(&request);
         let answer = if request.entries.is_empty() || mutant::is("appends-within-a-heartbeat") {
             self.call_within(APPEND, body, &option).await?
         } else {
-            // It takes as long as it takes: a node that is gone is found out by its silence.
-            self.call(Purpose::Entries, APPEND, body).await?
+            // A node that is gone is found out by its silence. Raft purges nothing that a call under way may need, so that has to end.
+            tokio::select! {
+                biased;
+                () = self.log.followers().given_up(request.prev_log_id) => return Err(unreachable(&CallError::Lost)),
+                answer = self.call(Purpose::Entries, APPEND, body) => answer?,
+            }
         };
-        messages::decode_appended(&answer).map_err(garbled)
+        let (answer, is_short_of_room) = messages::decode_appended(&answer).map_err(garbled)?;
+        self.log.followers().answered(self.id, &request, &answer, is_short_of_room);
+        Ok(answer)
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
@@ -126,13 +142,14 @@ impl RaftNetworkV2<Types> for Connection {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        _: Snapshot,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let unreachable = |error: std::io::Error| StreamingError::Unreachable(Unreachable::new(&error));
+        let to = Recipient { peers: &self.peers, id: self.id, url: &self.url, failures: &mut self.failed_copies };
         tokio::select! {
-            sent = self.snapshots.send(vote, &self.peers, self.id, &self.url) => sent.map(SnapshotResponse::new).map_err(unreachable),
+            sent = self.snapshots.send(vote, snapshot.meta.last_log_id, &self.log, to) => sent.map(SnapshotResponse::new).map_err(unreachable),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }

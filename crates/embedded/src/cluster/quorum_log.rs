@@ -33,7 +33,7 @@ use crate::{
 /// The log of one node's engine.
 pub(crate) struct QuorumLog {
     pub(crate) feed: Arc<ChangeFeed>,
-    log: RaftLog,
+    pub(crate) raft_log: RaftLog,
     proposals: Arc<Proposals>,
     raft: OnceLock<(Raft, Handle)>,
     /// The term in which this node leads, if it does.
@@ -42,8 +42,8 @@ pub(crate) struct QuorumLog {
 }
 
 impl QuorumLog {
-    pub(crate) fn new(feed: Arc<ChangeFeed>, log: RaftLog, proposals: Arc<Proposals>) -> Self {
-        Self { feed, log, proposals, raft: OnceLock::new(), term: AtomicU64::new(0), stop: CancellationToken::new() }
+    pub(crate) fn new(feed: Arc<ChangeFeed>, raft_log: RaftLog, proposals: Arc<Proposals>) -> Self {
+        Self { feed, raft_log, proposals, raft: OnceLock::new(), term: AtomicU64::new(0), stop: CancellationToken::new() }
     }
 
     /// Proposes to this node's Raft from now on.
@@ -57,17 +57,21 @@ impl QuorumLog {
         self.term.store(term, Ordering::Release);
     }
 
-    /// See [`RaftLog::needless`].
-    pub(crate) fn needless(&self, persisted: u64) -> Option<u64> {
-        self.log.needless(persisted)
-    }
-
     /// Ends a wait for a quorum.
     pub(crate) fn stop(&self) {
         self.stop.cancel();
     }
 
     async fn propose(&self, raft: &Raft, term: u64, proposal: Proposal) -> Result<Fate, EngineError> {
+        // The others commit without this node's disk, so nothing else slows it down where its sync stands still.
+        let has_room = tokio::select! {
+            biased;
+            has_room = self.raft_log.room_for_leader(term) => has_room,
+            () = self.stop.cancelled() => false,
+        };
+        if !has_room {
+            return Ok(Fate::Never);
+        }
         let fate = self.proposals.expect(term, proposal.evaluated_on);
         let (responder, answer) = ProgressResponder::complete_only();
         let proposed = raft.write(proposal).with_leader(committed_leader(term)).responder(responder).await;
@@ -119,16 +123,16 @@ impl CommitLog for QuorumLog {
     }
 
     fn figures(&self) -> &LogFigures {
-        self.log.figures()
+        self.raft_log.figures()
     }
 
-    fn purge(&self, _: u64, _: &ChangesKept, _: u64) -> bool {
-        // Raft says how much of its log is needed (`log_bound.rs`).
-        false
+    fn purge(&self, persisted: u64, _: &ChangesKept, missing_bytes: u64) -> bool {
+        // `log_bound.rs` deletes. A flush lets it delete more only where a closed file has what tables lack.
+        missing_bytes > 0 && self.raft_log.has_closed_file_from(persisted)
     }
 
     fn has_room(&self) -> bool {
-        !self.log.is_full()
+        !self.raft_log.is_full()
     }
 
     #[cfg(test)]

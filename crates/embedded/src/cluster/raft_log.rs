@@ -12,69 +12,67 @@
 //! A step says: the log is what it was up to the entry before, then these. Appending, truncating, a vote (no entries) and going on after a
 //! snapshot (the entry before lies past the end) are all that. Vote and commit index are in each record, so deleting old files never loses them.
 
+mod backlog;
 mod contents;
 mod files;
+mod log_state;
 mod step;
 mod storage;
+mod sync_times;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::{
     io,
     path::Path,
-    sync::{Arc, Weak},
-    time::Duration,
+    sync::Arc,
+    time::{Duration, Instant},
 };
 
-use kvstore_types::encoding::Writer as _;
 use openraft::impls::leader_id_std::LeaderId;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Mutex, MutexGuard};
 
+pub(crate) use self::{backlog::Backlog, contents::LogFile, storage::is_purged};
 use self::{
     contents::Contents,
     files::Files,
-    step::{FORMAT, Step, after},
+    log_state::LogState,
+    step::{Step, after},
+    writer::LogWriter,
 };
 use super::{
-    codec,
+    followers::Followers,
+    passed_over::PassedOver,
     raft_types::{LogId, Vote},
 };
 use crate::{
     config::ChangesKept,
     log::wal::{
-        AppendError, LogFigures, LogReader, RecordId, Recovery, WriteAheadLog,
+        LogFigures, LogReader, Recovery, WriteAheadLog,
         mark::{AppliedPosition, HighWaterMark, Marked},
     },
     mutant,
 };
 
-/// While the disk is full, an append is tried again after so long.
-const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
-
 /// A node's copy of the log.
 #[derive(Clone)]
-pub(crate) struct RaftLog {
-    shared: Arc<Shared>,
-    /// Ends the thread with the last handle.
-    _end: Arc<End>,
-}
+pub(crate) struct RaftLog(Arc<OpenLog>);
 
-struct Shared {
-    contents: Mutex<Contents>,
-    changed: Condvar,
+/// The log's thread ends with it.
+struct OpenLog {
+    state: Arc<LogState>,
     files: Files,
     figures: Arc<LogFigures>,
     changes_kept: ChangesKept,
+    followers: Followers,
+    passed_over: Arc<PassedOver>,
 }
 
-struct End(Weak<Shared>);
-
-impl Drop for End {
+impl Drop for OpenLog {
     fn drop(&mut self) {
-        if let Some(shared) = self.0.upgrade() {
-            shared.contents.lock().is_stopping = true;
-            shared.changed.notify_all();
-        }
+        self.state.contents.lock().is_stopping = true;
+        self.state.changed.notify_all();
     }
 }
 
@@ -128,120 +126,96 @@ impl RaftLog {
         if mutant::is("resumes-without-its-vote") {
             contents.vote = None;
         }
-        let shared =
-            Arc::new(Shared { contents: Mutex::new(contents), changed: Condvar::new(), files, figures: wal.figures(), changes_kept });
-        let end = Arc::new(End(Arc::downgrade(&shared)));
-        let run = {
-            let shared = Arc::clone(&shared);
-            move || shared.write(wal, &mark)
-        };
-        std::thread::Builder::new().name("raft-log".into()).spawn(run)?;
-        Ok(Self { shared, _end: end })
+        contents.closed = wal.closed_segments();
+        let (state, figures) = (Arc::new(LogState { contents: Mutex::new(contents), ..LogState::default() }), wal.figures());
+        let writer = LogWriter::new(Arc::clone(&state), wal, mark);
+        std::thread::Builder::new().name("raft-log".into()).spawn(move || writer.run())?;
+        Ok(Self(Arc::new(OpenLog { state, files, figures, changes_kept, followers: Followers::default(), passed_over: Arc::default() })))
+    }
+
+    fn contents(&self) -> MutexGuard<'_, Contents> {
+        self.0.state.contents.lock()
     }
 
     /// Whether nothing was ever written to it.
     pub(crate) fn is_new(&self) -> bool {
-        let contents = self.shared.contents.lock();
+        let contents = self.contents();
         contents.vote.is_none() && contents.last.is_none()
     }
 
     /// Has the log go on after what a state has already, with this node as the leader.
     pub(crate) fn begin_after(&self, last: LogId, node: u64) {
-        let mut contents = self.shared.contents.lock();
+        let mut contents = self.contents();
         contents.vote = Some(Vote { leader_id: LeaderId { term: last.leader_id.term, voted_for: node }, committed: true });
         contents.begin_after(Some(last));
         contents.queue.push(Step { previous: Some(last), entries: Vec::new(), flushed: None });
-        self.shared.changed.notify_all();
+        self.0.state.changed.notify_all();
     }
 
     /// The index after the last entry that was known to be committed.
     pub(crate) fn committed_end(&self) -> u64 {
-        let contents = self.shared.contents.lock();
+        let contents = self.contents();
         after(contents.committed.min(contents.last).as_ref())
     }
 
     /// Its figures, without a wait for an append.
     pub(crate) fn figures(&self) -> &LogFigures {
-        &self.shared.figures
+        &self.0.figures
     }
 
     /// Whether the disk had no room for the last append.
     pub(crate) fn is_full(&self) -> bool {
-        self.shared.contents.lock().is_full
-    }
-}
-
-impl Shared {
-    /// The log's thread: writes what was queued meanwhile, with one sync, until the log is closed.
-    fn write(&self, mut wal: WriteAheadLog, mark: &HighWaterMark) {
-        let mut heads = Vec::new();
-        while let Some(mut steps) = self.next_steps(&mut heads) {
-            let place = wal.end();
-            if mutant::is("acknowledges-before-sync") {
-                steps.iter_mut().filter_map(|step| step.flushed.take()).for_each(|flushed| flushed.io_completed(Ok(())));
-                std::thread::park_timeout(Duration::from_millis(20));
-            }
-            match self.append(&mut wal, &heads, &steps) {
-                Ok(id) => {
-                    mark.note(AppliedPosition { record: id.number, ..AppliedPosition::default() });
-                    let purge = self.contents.lock().written(&steps, place, id.number);
-                    if let Some(number) = purge {
-                        wal.purge(number, &self.changes_kept, 0);
-                    }
-                    steps.into_iter().filter_map(|step| step.flushed).for_each(|flushed| flushed.io_completed(Ok(())));
-                }
-                Err(error) => {
-                    tracing::error!(%error, "the cluster's log can't be written");
-                    let failed = || io::Error::other(error.to_string());
-                    steps.into_iter().filter_map(|step| step.flushed).for_each(|flushed| flushed.io_completed(Err(failed())));
-                    return;
-                }
-            }
-        }
+        self.contents().is_full
     }
 
-    fn append(&self, wal: &mut WriteAheadLog, heads: &[u8], steps: &[Step]) -> Result<RecordId, AppendError> {
-        let values = steps.iter().flat_map(|step| step.entries.iter().flat_map(codec::values));
-        loop {
-            match wal.append(heads, values.clone()) {
-                // An error would end this node's part in the cluster for good; and deletes need the log too.
-                Err(AppendError::NoRoom(error)) if self.waits_for_room(&error) => {}
-                written => return written,
-            }
-        }
+    /// Why it can't be written, once that is so. Only another start mends it.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.contents().failure.clone()
     }
 
-    /// Waits for something to write, and encodes it.
-    fn next_steps(&self, heads: &mut Vec<u8>) -> Option<Vec<Step>> {
-        let mut contents = self.contents.lock();
-        self.changed.wait_while(&mut contents, |contents| contents.queue.is_empty() && !contents.is_stopping);
-        if contents.queue.is_empty() {
-            return None;
-        }
-        let steps = std::mem::take(&mut contents.queue);
-        heads.clear();
-        heads.push(FORMAT);
-        codec::put_vote(heads, contents.vote.as_ref());
-        codec::put_log_id(heads, contents.committed.as_ref());
-        drop(contents);
-        for step in &steps {
-            codec::put_log_id(heads, step.previous.as_ref());
-            heads.put_varint(step.entries.len() as u64);
-            heads.put_varint(step.entries.first().map_or(0, |entry| entry.log_id.index));
-            step.entries.iter().for_each(|entry| codec::put_entry(heads, entry));
-        }
-        Some(steps)
+    /// How long an append waits for the disk: the longer of the running sync's age and a typical sync of the last seconds.
+    pub(crate) fn sync_delay(&self) -> Duration {
+        self.contents().syncs.delay(Instant::now())
     }
 
-    /// `false` once the log is closed.
-    fn waits_for_room(&self, error: &io::Error) -> bool {
-        let mut contents = self.contents.lock();
-        if !contents.is_stopping && !std::mem::replace(&mut contents.is_full, true) {
-            tracing::error!(%error, "the disk has no room for the cluster's log: this node takes nothing until there is some");
-        }
-        if !contents.is_stopping {
-            self.changed.wait_for(&mut contents, FULL_DISK_PAUSE);
-        }
-        !contents.is_stopping
+    /// The term of this node's vote, which may not be on disk yet.
+    pub(crate) fn term(&self) -> u64 {
+        self.contents().vote.map_or(0, |vote| vote.leader_id.term)
+    }
+
+    /// The last entry that is not in the log any more.
+    pub(crate) fn purged(&self) -> Option<LogId> {
+        self.contents().purged
+    }
+
+    /// The last of the oldest closed files of which all meet a condition. It is asked with the log locked.
+    pub(crate) fn oldest_files_while(&self, condition: impl FnMut(&LogFile) -> bool) -> Option<LogFile> {
+        self.contents().files().take_while(condition).last()
+    }
+
+    /// Whether a closed file has entries from this index on.
+    pub(crate) fn has_closed_file_from(&self, index: u64) -> bool {
+        self.contents().files().any(|file| file.end > index)
+    }
+
+    /// What is to be kept for listeners.
+    pub(crate) fn changes_kept(&self) -> ChangesKept {
+        self.0.changes_kept
+    }
+
+    /// The nodes that it is sent to.
+    pub(crate) fn followers(&self) -> &Followers {
+        &self.0.followers
+    }
+
+    /// Its entries that never took effect.
+    pub(crate) fn passed_over(&self) -> &Arc<PassedOver> {
+        &self.0.passed_over
+    }
+
+    /// Writes wait while this is held, and fail with the error in it.
+    #[cfg(test)]
+    pub(crate) async fn disk_fault(&self) -> tokio::sync::MutexGuard<'_, Option<io::ErrorKind>> {
+        self.0.state.disk_fault.lock().await
     }
 }

@@ -5,11 +5,20 @@ use std::path::Path;
 use bytes::Bytes;
 use kvstore_storage::EngineError;
 use kvstore_types::Timestamp;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     engine::Engine,
     log::{commit_record::CommitRecord, wal::RecordId},
 };
+
+/// The node that a copy was made by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CopyOrigin {
+    /// Its files are this node's tables: damage in them is damage here.
+    ThisNode,
+    OtherNode,
+}
 
 /// An engine that applies what a quorum has committed.
 pub(crate) trait Replica: Engine {
@@ -42,6 +51,15 @@ pub(crate) trait Replica: Engine {
     /// # Errors
     /// It can't be opened.
     fn look_into(&self, copy: &Path, name: &str) -> Result<(RecordId, Option<Bytes>), EngineError>;
+
+    /// Reads all of a copy, and compares its checksums. Blocks until that is done or cancelled.
+    ///
+    /// # Errors
+    /// It is damaged or can't be read, or the check was cancelled.
+    fn verify(&self, copy: &Path, origin: CopyOrigin, cancel: &CancellationToken) -> Result<(), EngineError>;
+
+    /// The free space below which only deletes are taken.
+    fn floor_bytes(&self) -> u64;
 
     /// Takes over a copy of another node's contents, which lies in the data directory.
     ///

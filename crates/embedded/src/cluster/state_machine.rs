@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::{
     codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_cluster_number, decode_stored_membership, encode_stored_membership},
+    passed_over::PassedOver,
     proposals::Proposals,
     raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
     replica::Replica,
@@ -38,6 +39,7 @@ struct Shared {
     snapshots: Snapshots,
     feed: Arc<ChangeFeed>,
     proposals: Arc<Proposals>,
+    passed_over: Arc<PassedOver>,
     membership: Mutex<StoredMembership>,
     /// How many entries are applied.
     applied: watch::Sender<u64>,
@@ -50,7 +52,13 @@ struct Shared {
 impl StateMachine {
     /// # Errors
     /// What the engine keeps of the cluster can't be read.
-    pub(crate) fn new(replica: Arc<dyn Replica>, feed: Arc<ChangeFeed>, proposals: Arc<Proposals>) -> Result<Self, EngineError> {
+    pub(crate) fn new(
+        replica: Arc<dyn Replica>,
+        feed: Arc<ChangeFeed>,
+        proposals: Arc<Proposals>,
+        passed_over: &Arc<PassedOver>,
+    ) -> Result<Self, EngineError> {
+        passed_over.load(&*replica)?;
         let membership = replica.meta(MEMBERSHIP_NAME)?.map(|bytes| decode_stored_membership(&bytes)).transpose()?.unwrap_or_default();
         if let Some(number) = replica.meta(CLUSTER_NAME)? {
             feed.belongs_to(decode_cluster_number(&number)?);
@@ -62,6 +70,7 @@ impl StateMachine {
             replica,
             feed,
             proposals,
+            passed_over: Arc::clone(passed_over),
             membership: Mutex::new(membership),
             applied,
             failure,
@@ -98,6 +107,11 @@ impl StateMachine {
     /// Applies entries that nobody else may have: of a node that goes on alone.
     pub(crate) fn apply_all(&self, entries: &[Entry]) -> Result<(), EngineError> {
         entries.iter().try_for_each(|entry| self.0.apply(entry))
+    }
+
+    /// Whether the cluster has one node with a voice, by what is applied.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.0.membership.lock().membership().voter_ids().count() == 1
     }
 
     /// Where the others reach a node.
@@ -140,6 +154,7 @@ impl Shared {
                     }
                     *self.membership.lock() = stored;
                 } else if let EntryPayload::Normal(proposal) = payload {
+                    unchanged.meta.push(self.passed_over.add(entry.log_id.index));
                     metrics::counter!("kvstore_cluster_misplaced_total").increment(1);
                     tracing::error!(index = entry.log_id.index, term, %proposal, "an entry of the cluster's log was decided on another state, and changes nothing");
                 }
@@ -204,7 +219,7 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let shared = &self.0;
         tokio::task::block_in_place(|| match snapshot {
-            SnapshotData::Received(copy) => shared.replica.install(&copy).map_err(|error| failed(&error)),
+            SnapshotData::Received(copy) => shared.replica.install(&copy.path).map_err(|error| failed(&error)),
             SnapshotData::Live(node) => shared.replica.install(&node.copy()?.path).map_err(|error| failed(&error)),
         })?;
         *shared.membership.lock() = meta.last_membership.clone();

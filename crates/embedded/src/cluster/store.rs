@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     begin::catch_up,
     handshake::Secrets,
+    intake::Intake,
     introduction::Contacts,
     link::BoxStream,
     member::Member,
@@ -110,14 +111,15 @@ impl<E: Replica> ClusterStore<E> {
         let Membership { nodes, secret, secret_also, connect } = membership;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("raft").enable_all().build()?;
         let peers = Arc::new(Peers::new(id, Secrets::new(&secret, secret_also.as_deref()), connect));
-        let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&log.feed), proposals).map_err(io::Error::other)?;
+        let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&log.feed), proposals, raft_log.passed_over())
+            .map_err(io::Error::other)?;
         // The library would read 64 entries at once, however large they are.
         catch_up(&*engine, &raft_log, &state, raft_log.committed_end()).map_err(io::Error::other)?;
         let snapshots = Snapshots::new(Arc::clone(&engine) as _);
         let made = Raft::new(
             id,
             config().map_err(io::Error::other)?,
-            Network { peers: Arc::clone(&peers), snapshots: snapshots.clone() },
+            Network { peers: Arc::clone(&peers), snapshots: snapshots.clone(), log: raft_log.clone() },
             raft_log,
             state.clone(),
         );
@@ -128,6 +130,7 @@ impl<E: Replica> ClusterStore<E> {
         let member = Arc::new(Member {
             id,
             reads: Reads::start(Arc::clone(&engine))?,
+            intake: Intake::new(raft.clone(), log.raft_log.clone(), state.applied()),
             engine,
             raft,
             log,

@@ -50,6 +50,10 @@ impl Space {
         if free < FREE_INODES_MIN { WriteAvailability::Low(Shortage::Inodes { free }) } else { WriteAvailability::Enough }
     }
 
+    pub(crate) const fn floor_bytes(&self) -> u64 {
+        self.floor_bytes
+    }
+
     /// How much is missing to the floor.
     pub(crate) fn missing_bytes(&self) -> u64 {
         self.floor_bytes.saturating_sub(self.free_bytes())

@@ -15,6 +15,7 @@ mod replica;
 mod start;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod write_back;
 
 use std::{

@@ -5,14 +5,16 @@ use std::{path::Path, sync::Arc};
 use bytes::Bytes;
 use kvstore_storage::EngineError;
 use kvstore_types::Timestamp;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     DurableEngine,
     database::{Database, stored_meta, stored_tip},
+    verify::verify,
     write_back::WhenFull,
 };
 use crate::{
-    cluster::Replica,
+    cluster::{CopyOrigin, Replica},
     limits::CHECK_MEMORY_MB,
     log::{commit_record::CommitRecord, wal::RecordId},
     state::State as _,
@@ -60,6 +62,18 @@ impl<T: Tables> Replica for DurableEngine<T> {
     fn look_into(&self, copy: &Path, name: &str) -> Result<(RecordId, Option<Bytes>), EngineError> {
         let tables = T::open_read_only(copy, CHECK_MEMORY_MB).map_err(|error| EngineError::Read(error.to_string()))?;
         Ok((stored_tip(&tables)?.record, stored_meta(&tables, name)?))
+    }
+
+    fn verify(&self, copy: &Path, origin: CopyOrigin, cancel: &CancellationToken) -> Result<(), EngineError> {
+        let verified = verify::<T>(copy, cancel);
+        if let (Err(EngineError::Damaged(error)), CopyOrigin::ThisNode) = (&verified, origin) {
+            self.database.load().tables.note_damage(error);
+        }
+        verified
+    }
+
+    fn floor_bytes(&self) -> u64 {
+        self.space.floor_bytes()
     }
 
     fn install(&self, copy: &Path) -> Result<(), EngineError> {

@@ -35,7 +35,7 @@ use super::{
     commit_record::CommitRecord,
     wal::{LogOffset, RecordId, WriteAheadLog},
 };
-use crate::{engine::ReadTier, limits::CHANGES_TURN_MS_MAX};
+use crate::{engine::ReadTier, limits::CHANGES_TURN_MS_MAX, mutant};
 
 /// The changes of one log.
 pub struct ChangeFeed {
@@ -47,6 +47,8 @@ pub struct ChangeFeed {
 /// The end of what is applied.
 struct Tail {
     end: FeedCursor,
+    /// The last record that came with a copy. What the log has up to there may never have been committed.
+    copied: u64,
     latest: LatestRecords,
     waiters: Waiters,
 }
@@ -56,6 +58,8 @@ pub(crate) struct Waiting {
     feed: Arc<ChangeFeed>,
     prefix: Box<str>,
     number: u64,
+    /// The end when the wait began.
+    since: FeedCursor,
     woken: oneshot::Receiver<Woken>,
 }
 
@@ -63,12 +67,13 @@ impl Waiting {
     /// Waits until there is something for it. After the deadline, or where there will be nothing any more, the place up to which there was
     /// nothing is the error.
     pub(crate) async fn until(&mut self, deadline: tokio::time::Instant) -> Result<Woken, FeedCursor> {
-        if let Ok(Ok(woken)) = tokio::time::timeout_at(deadline, &mut self.woken).await {
-            return Ok(woken);
+        if let Ok(woken) = tokio::time::timeout_at(deadline, &mut self.woken).await {
+            // A closed feed wakes no listener, and may still be given records.
+            return woken.map_err(|_| self.since);
         }
         // Nobody wakes it while the tail is held.
         let tail = self.feed.tail.read();
-        self.woken.try_recv().map_err(|_| tail.end)
+        self.woken.try_recv().map_err(|error| if error == oneshot::error::TryRecvError::Empty { tail.end } else { self.since })
     }
 
     /// What there is for it, once it was woken.
@@ -97,7 +102,7 @@ impl ChangeFeed {
 
     /// The feed of a history that is applied up to `end`.
     pub(crate) fn new(history: Arc<dyn History>, end: FeedCursor, budget: Budget) -> Self {
-        let tail = Tail { end, latest: LatestRecords::new(&budget), waiters: Waiters::default() };
+        let tail = Tail { end, copied: 0, latest: LatestRecords::new(&budget), waiters: Waiters::default() };
         Self { budget, history, tail: RwLock::new(tail) }
     }
 
@@ -124,9 +129,14 @@ impl ChangeFeed {
         self.tail.read().end
     }
 
-    /// Goes on from another place: what lies between came from another node, and can't be told.
+    /// Goes on after a copy from another node. The changes in between are unknown: every earlier cursor ends, also that of a waiting listener.
     pub(crate) fn restart(&self, id: RecordId) {
         let mut tail = self.tail.write();
+        if !mutant::is("listeners-sleep-through-a-copy") {
+            let before = tail.end;
+            tail.waiters.interrupt(before);
+            tail.copied = id.number;
+        }
         tail.end = place_after(tail.end.store, id, LogOffset::default());
         tail.latest.clear();
     }
@@ -148,8 +158,7 @@ impl ChangeFeed {
             return None;
         }
         let (number, woken) = tail.waiters.add(&query.prefix);
-        drop(tail);
-        Some(Waiting { feed: Arc::clone(self), prefix: query.prefix.clone(), number, woken })
+        Some(Waiting { feed: Arc::clone(self), prefix: query.prefix.clone(), number, since: tail.end, woken })
     }
 
     /// CommitRecord after a place. What was found before spares looking for them.
@@ -161,9 +170,12 @@ impl ChangeFeed {
     }
 
     fn read_until(&self, query: &FeedQuery, found: &Found, tier: ReadTier, deadline: Instant) -> Result<Held<FeedPage>, EngineError> {
-        let end = self.end();
+        let (end, copied) = {
+            let tail = self.tail.read();
+            (tail.end, tail.copied)
+        };
         let is_end = query.after.record == end.record && query.after.run == end.run && query.after.changes == 0;
-        if query.after.store != end.store || !is_end && query.after.record >= end.record {
+        if query.after.store != end.store || query.after.record < copied || !is_end && query.after.record >= end.record {
             return Err(EngineError::Purged);
         }
         let mut next = query.after;

@@ -1,6 +1,6 @@
 //! Failures of RocksDB's background work: once a flush or a compaction has failed, RocksDB refuses every write and goes on reading.
 
-use std::sync::OnceLock;
+use std::{fmt::Display, sync::OnceLock};
 
 use kvstore_storage::EngineError;
 use rocksdb::Error;
@@ -22,7 +22,7 @@ impl Damage {
     }
 
     /// Notes what RocksDB found damaged, and logs it.
-    pub(crate) fn note(&self, error: &Error) {
+    pub(crate) fn note(&self, error: &impl Display) {
         let error = error.to_string();
         let what = table_in(&error).map_or_else(|| "the data".to_owned(), |table| format!("the table {table}"));
         if self.0.set(what).is_ok() {

@@ -153,6 +153,10 @@ impl Tables for RocksTables {
         self.damage.found()
     }
 
+    fn note_damage(&self, error: &str) {
+        self.damage.note(&error);
+    }
+
     fn stats(&self) -> EngineStats {
         stats::collect(&self.db, &self.resources, self.compaction_debt.waited_us())
     }

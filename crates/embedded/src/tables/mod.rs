@@ -116,6 +116,9 @@ pub trait Tables: Sized + Send + Sync + 'static {
         None
     }
 
+    /// Has [`damage`](Tables::damage) report what a read of its checkpoint found, where the two share their files.
+    fn note_damage(&self, _error: &str) {}
+
     /// Metrics of its own, named without `kvstore_`.
     fn stats(&self) -> EngineStats {
         EngineStats::new()

@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     io,
     ops::Range,
+    time::Duration,
 };
 
 use openraft::{EntryPayload, storage::IOFlushed};
@@ -11,10 +12,11 @@ use openraft::{EntryPayload, storage::IOFlushed};
 use super::{
     files::Files,
     step::{RecordPlace, Step, after},
+    sync_times::SyncTimes,
 };
 use crate::{
     cluster::raft_types::{Entry, LogId, Types, Vote},
-    log::wal::LogOffset,
+    log::wal::{ClosedSegment, LogOffset},
 };
 
 /// Entries that are on disk are kept in memory up to so many bytes, for nodes that are a moment behind.
@@ -23,6 +25,19 @@ const RECENT_BYTES_MAX: u64 = 16 << 20;
 const PLACE_EVERY_BYTES: u64 = 64 << 10;
 /// How many of these a piece of the log goes over that is read at once.
 const PLACES_PER_PIECE: usize = 8;
+
+/// A closed file of the log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LogFile {
+    /// The index after the last entry that goes with it.
+    pub(crate) end: u64,
+    /// The size of the files before it.
+    pub(crate) earlier_bytes: u64,
+    /// The size of the log after it.
+    pub(crate) later_bytes: u64,
+    /// The time since it was closed.
+    pub(crate) age: Duration,
+}
 
 #[derive(Default)]
 pub(super) struct Contents {
@@ -39,8 +54,17 @@ pub(super) struct Contents {
     /// The index after the last entry that is on disk.
     written: u64,
     pub(super) queue: Vec<Step>,
-    /// The record up to which files may be deleted, until the log's thread has done it.
-    purge: Option<u64>,
+    /// Memory of the entries that are queued or being written.
+    pub(super) unsynced_bytes: u64,
+    pub(super) syncs: SyncTimes,
+    /// The record up to which files may be deleted.
+    pub(super) deletable: u64,
+    /// The files but the last one, oldest first.
+    pub(super) closed: Vec<ClosedSegment>,
+    /// The size of the last file.
+    pub(super) open_bytes: u64,
+    /// Why nothing is written any more.
+    pub(super) failure: Option<String>,
     pub(super) is_full: bool,
     pub(super) is_stopping: bool,
 }
@@ -87,6 +111,9 @@ impl Contents {
         let is_near = |(_, last): (&u64, &RecordPlace)| {
             last.place.segment == place.place.segment && place.place.offset < last.place.offset + PLACE_EVERY_BYTES
         };
+        if self.places.is_empty() {
+            self.deletable = self.deletable.max(place.number.saturating_sub(1));
+        }
         if !self.places.last_key_value().is_some_and(is_near) {
             self.places.insert(first, place);
         }
@@ -103,6 +130,9 @@ impl Contents {
             self.recent.clear();
             self.forget_places();
             self.purged = previous;
+        } else if next < after(self.purged.as_ref()) {
+            // The oldest file begins with entries that a later record truncates.
+            self.purged = previous;
         }
         while self.recent.back().is_some_and(|entry| entry.log_id.index >= next) {
             self.recent.pop_back();
@@ -118,6 +148,7 @@ impl Contents {
         let previous = self.last;
         for entry in &entries {
             self.last = Some(entry.log_id);
+            self.unsynced_bytes += entry_bytes(entry);
             self.keep(entry.clone());
         }
         self.queue.push(Step { previous, entries, flushed });
@@ -130,10 +161,16 @@ impl Contents {
         place.and_then(|place| self.recent.get(place)).is_some_and(|entry| entry.log_id == *id)
     }
 
-    /// Notes that steps are on disk. Gives the record up to which files may be deleted, where that is to be done.
-    pub(super) fn written(&mut self, steps: &[Step], place: LogOffset, number: u64) -> Option<u64> {
+    /// Whether the entry of this index, if there is one, is in memory.
+    pub(super) fn is_recent(&self, index: u64) -> bool {
+        index >= self.recent.front().map_or(after(self.last.as_ref()), |entry| entry.log_id.index)
+    }
+
+    /// Notes that steps are on disk.
+    pub(super) fn written(&mut self, steps: &[Step], place: LogOffset, number: u64) {
         self.is_full = false;
         for step in steps {
+            self.unsynced_bytes -= step.entries.iter().map(entry_bytes).sum::<u64>();
             if let Some((first, last)) = step.entries.first().zip(step.entries.last())
                 && self.has_recent(&last.log_id)
             {
@@ -144,7 +181,6 @@ impl Contents {
         while self.recent_bytes > RECENT_BYTES_MAX && self.recent.front().is_some_and(|entry| entry.log_id.index < self.written) {
             self.drop_oldest();
         }
-        self.purge.take()
     }
 
     /// Forgets entries up to this one. Says whether the log is empty now.
@@ -152,7 +188,7 @@ impl Contents {
         self.purged = self.purged.max(Some(upto));
         // What comes after it may begin within that record.
         if let Some((first, place)) = self.places.range(..=upto.index + 1).next_back().map(|(first, place)| (*first, *place)) {
-            self.purge = Some(place.number.saturating_sub(1));
+            self.deletable = self.deletable.max(place.number.saturating_sub(1));
             self.places = self.places.split_off(&first);
         }
         while self.recent.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
@@ -169,7 +205,7 @@ impl Contents {
     /// Has all files deleted that end before what comes next. A place that stayed would be taken for the first file's for ever.
     fn forget_places(&mut self) {
         if let Some((_, last)) = std::mem::take(&mut self.places).pop_last() {
-            self.purge = Some(last.number);
+            self.deletable = self.deletable.max(last.number);
         }
     }
 
@@ -179,15 +215,15 @@ impl Contents {
     }
 
     /// The index of the first entry. A log that nothing was purged from may begin after 0.
-    fn first(&self) -> u64 {
+    pub(super) fn first(&self) -> u64 {
         let found =
             self.places.first_key_value().map(|(first, _)| *first).into_iter().chain(self.recent.front().map(|entry| entry.log_id.index));
         if self.purged.is_some() { after(self.purged.as_ref()) } else { found.min().unwrap_or(0) }
     }
 
-    /// Entries of this range that are in memory, and the range of those that are in the files alone.
+    /// Entries of this range that are in memory, and the range of those that are in the files alone. The range begins within the log.
     pub(super) fn read_recent(&self, range: &Range<u64>) -> (Range<u64>, Vec<Entry>) {
-        let range = range.start.max(self.first())..range.end.min(after(self.last.as_ref()));
+        let range = range.start..range.end.min(after(self.last.as_ref()));
         let first = self.recent.front().map_or(range.end, |entry| entry.log_id.index);
         let recent = self.recent.iter().skip(usize::try_from(range.start.saturating_sub(first)).unwrap_or(usize::MAX));
         let recent = recent.take_while(|entry| entry.log_id.index < range.end).cloned().collect();
@@ -200,11 +236,16 @@ impl Contents {
         Some((from, self.places.range(range.end..).next().map(|(_, place)| place.number)))
     }
 
-    /// The last entry of the oldest file, if there are others.
-    pub(super) fn last_of_first_file(&self) -> Option<u64> {
-        let (_, first) = self.places.first_key_value()?;
-        let next = self.places.iter().find(|(_, place)| place.place.segment > first.place.segment);
-        next.and_then(|(index, _)| index.checked_sub(1))
+    /// The closed files that entries follow, oldest first.
+    pub(super) fn files(&self) -> impl Iterator<Item = LogFile> {
+        let all_bytes = self.open_bytes + self.closed.iter().map(|file| file.bytes).sum::<u64>();
+        let (mut places, mut bytes) = (self.places.iter().peekable(), 0);
+        self.closed.iter().map_while(move |file| {
+            while places.next_if(|(_, place)| place.number <= file.last).is_some() {}
+            let earlier_bytes = bytes;
+            bytes += file.bytes;
+            Some(LogFile { end: *places.peek()?.0, earlier_bytes, later_bytes: all_bytes - bytes, age: file.closed.elapsed() })
+        })
     }
 
     /// Where a piece ends that begins with this entry: a read must not take all of the log into memory.

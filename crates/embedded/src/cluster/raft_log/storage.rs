@@ -23,7 +23,6 @@ use super::{
 };
 use crate::{
     cluster::raft_types::{Entry, LogId, Types, Vote},
-    log::wal::SEGMENT_BYTES,
     mutant,
 };
 
@@ -41,59 +40,84 @@ fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
     start..end.max(start)
 }
 
+/// Whether a read failed since it began before the log's first entry.
+pub(crate) fn is_purged(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|error| error.is::<Purged>())
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the log begins with entry {first}, and entry {wanted} is needed")]
+struct Purged {
+    first: u64,
+    wanted: u64,
+}
+
+fn check_start(contents: &Contents, range: &Range<u64>) -> io::Result<()> {
+    let first = contents.first();
+    if range.start < first && !range.is_empty() { Err(io::Error::other(Purged { first, wanted: range.start })) } else { Ok(()) }
+}
+
 impl RaftLog {
-    /// Entries of a range, from memory and from the files. Blocks where they are needed.
-    pub(crate) fn read(&self, range: &Range<u64>) -> io::Result<Vec<Entry>> {
-        let contents = self.shared.contents.lock();
+    /// Entries of a range, as far as the log goes, from memory and from the files. Blocks where they are needed.
+    ///
+    /// # Errors
+    /// The range begins before the log ([`is_purged`]), or the files can't be read.
+    fn read(&self, range: &Range<u64>) -> io::Result<Vec<Entry>> {
+        let contents = self.contents();
+        check_start(&contents, range)?;
         let (in_files, recent) = contents.read_recent(range);
         if in_files.is_empty() {
             return Ok(recent);
         }
         let places = contents.places_of(&in_files);
         drop(contents);
-        let missing = || io::Error::other(format!("entries {} to {} are not in the log's files", in_files.start, in_files.end - 1));
-        let mut entries = self.shared.files.read(&in_files, places.ok_or_else(missing)?)?;
+        let mut entries = places.map(|places| self.0.files.read(&in_files, places)).transpose()?.unwrap_or_default();
         if entries.len() as u64 != in_files.end - in_files.start {
-            return Err(missing());
+            // A file may have been deleted meanwhile.
+            check_start(&self.contents(), range)?;
+            return Err(io::Error::other(format!("entries {} to {} are not in the log's files", in_files.start, in_files.end - 1)));
         }
         entries.extend(recent);
         Ok(entries)
     }
 
-    /// The last entry that neither a restart nor a listener needs, where the log has grown beyond what is kept.
-    pub(crate) fn needless(&self, persisted: u64) -> Option<u64> {
-        let (figures, kept) = (&self.shared.figures, &self.shared.changes_kept);
-        if figures.bytes() <= kept.bytes.saturating_add(SEGMENT_BYTES) && figures.reaches_back() <= kept.age {
-            return None;
+    /// Entries from the first of a range on, as many as are read at once.
+    ///
+    /// # Errors
+    /// The range begins before the log ([`is_purged`]), or the files can't be read.
+    pub(crate) fn read_piece(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+        let contents = self.contents();
+        let start = if mutant::is("starts-with-a-hole") { range.start.max(contents.first()) } else { range.start };
+        let end = range.end.min(contents.piece_end(start));
+        drop(contents);
+        self.read(&(start..end))
+    }
+
+    /// Changes what is in the log, and has its thread do what follows from that.
+    fn change(&self, change: impl FnOnce(&mut Contents)) -> io::Result<()> {
+        let mut contents = self.contents();
+        if let Some(failure) = &contents.failure {
+            return Err(io::Error::other(failure.clone()));
         }
-        let last = self.shared.contents.lock().last_of_first_file()?;
-        (last < persisted || mutant::is("purges-what-is-in-no-table")).then_some(last)
-    }
-
-    /// Entries from one on, as many as are read at once.
-    pub(crate) fn read_piece(&self, from: u64) -> io::Result<Vec<Entry>> {
-        let end = self.shared.contents.lock().piece_end(from);
-        self.read(&(from..end))
-    }
-
-    /// Changes what is in the log, and has its thread write what was queued, if anything was.
-    fn change(&self, change: impl FnOnce(&mut Contents)) {
-        let mut contents = self.shared.contents.lock();
         change(&mut contents);
-        if !contents.queue.is_empty() {
-            self.shared.changed.notify_all();
-        }
+        self.0.state.changed.notify_all();
+        Ok(())
     }
 }
 
 impl RaftLogReader<Types> for RaftLog {
+    /// The library asks for those of a range that are there, and only while it starts.
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(&mut self, range: R) -> io::Result<Vec<Entry>> {
-        tokio::task::block_in_place(|| self.read(&bounds(&range)))
+        let (range, first) = (bounds(&range), self.contents().first());
+        tokio::task::block_in_place(|| self.read(&(range.start.max(first)..range.end)))
     }
 
+    /// For senders. One that is ending may ask for what was purged meanwhile: it gets nothing, since an error would end the node.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let piece_end = self.shared.contents.lock().piece_end(start);
-        tokio::task::block_in_place(|| self.read(&(start..end.min(piece_end))))
+        match tokio::task::block_in_place(|| self.read_piece(start..end)) {
+            Err(error) if is_purged(&error) => Ok(Vec::new()),
+            read => read,
+        }
     }
 
     /// Piece by piece: all that is committed and not applied may be much.
@@ -103,12 +127,12 @@ impl RaftLogReader<Types> for RaftLog {
     ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
         let (log, range) = (self.clone(), bounds(&range));
         let pieces = stream::try_unfold(range.start, move |from| {
-            let mut log = log.clone();
+            let log = log.clone();
             async move {
                 if from >= range.end {
                     return Ok(None);
                 }
-                let piece = log.limited_get_log_entries(from, range.end).await?;
+                let piece = tokio::task::block_in_place(|| log.read_piece(from..range.end))?;
                 let next = piece.last().map_or(range.end, |entry| entry.log_id.index + 1);
                 Ok::<_, io::Error>(Some((stream::iter(piece.into_iter().map(Ok)), next)))
             }
@@ -117,7 +141,7 @@ impl RaftLogReader<Types> for RaftLog {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.shared.contents.lock().vote)
+        Ok(self.contents().vote)
     }
 }
 
@@ -125,7 +149,7 @@ impl RaftLogStorage<Types> for RaftLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let contents = self.shared.contents.lock();
+        let contents = self.contents();
         Ok(LogState { last_purged_log_id: contents.purged, last_log_id: contents.last })
     }
 
@@ -138,18 +162,19 @@ impl RaftLogStorage<Types> for RaftLog {
         self.change(|contents| {
             contents.vote = Some(*vote);
             contents.append(Vec::new(), Some(IOFlushed::signal(tell)));
-        });
+        })?;
+        self.0.state.progress.send_replace(());
         told.await.map_err(io::Error::other)?
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         // It is written with the next record, and costs no sync of its own.
-        self.shared.contents.lock().committed = committed;
+        self.contents().committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        let contents = self.shared.contents.lock();
+        let contents = self.contents();
         Ok(contents.committed.min(contents.last))
     }
 
@@ -159,8 +184,7 @@ impl RaftLogStorage<Types> for RaftLog {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().collect();
-        self.change(|contents| contents.append(entries, Some(flushed)));
-        Ok(())
+        self.change(|contents| contents.append(entries, Some(flushed)))
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
@@ -169,8 +193,7 @@ impl RaftLogStorage<Types> for RaftLog {
                 contents.begin_after(last);
                 contents.queue.push(Step { previous: last, entries: Vec::new(), flushed: None });
             }
-        });
-        Ok(())
+        })
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
@@ -178,7 +201,6 @@ impl RaftLogStorage<Types> for RaftLog {
             if contents.purge(upto) {
                 contents.queue.push(Step { previous: contents.last, entries: Vec::new(), flushed: None });
             }
-        });
-        Ok(())
+        })
     }
 }

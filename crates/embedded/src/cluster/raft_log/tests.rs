@@ -16,11 +16,11 @@ use super::*;
 use crate::{
     cluster::{
         quorum_log::QuorumLog,
-        raft_types::{Entry, Types, log_id},
+        raft_types::{Entry, Proposal, Types, log_id},
         state_machine::StateMachine,
     },
     config::EmbeddedConfig,
-    log::change_feed::ChangeFeed,
+    log::{change_feed::ChangeFeed, commit_record::CommitRecord},
     rocksdb::RocksEngine,
 };
 
@@ -103,7 +103,8 @@ impl StoreBuilder<Types, RaftLog, StateMachine> for Builder {
             Ok(Arc::new(QuorumLog::new(feed, opened, Arc::default())))
         });
         let (log, feed) = log.expect("it was opened");
-        let state = StateMachine::new(Arc::new(engine.expect("an engine")), feed, Arc::default()).expect("a state machine");
+        let state =
+            StateMachine::new(Arc::new(engine.expect("an engine")), feed, Arc::default(), log.passed_over()).expect("a state machine");
         Ok(((), log, state))
     }
 }
@@ -130,6 +131,101 @@ async fn files_from_before_a_snapshot_do_not_keep_later_ones() {
     for restart in 0..2 {
         let mut log = reopened(dir.path()).await;
         log.blocking_append(blanks(1, 104 + restart..105 + restart)).await.expect("written");
-        assert_eq!(log.shared.contents.lock().last_of_first_file(), Some(103), "what can be purged next, after restart {restart}");
+        let first_end = log.contents().files().map(|file| file.end).find(|end| *end > 101);
+        assert_eq!(first_end, Some(104), "what can be purged next, after restart {restart}");
     }
+}
+
+/// The thread ended without a word, and the next vote waited for it for ever.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_in_a_record_that_nothing_waits_for_fails_all_later_steps() {
+    use openraft::storage::RaftLogStorage as _;
+
+    let dir = TempDir::new().expect("a directory");
+    let mut log = open(dir.path());
+    log.blocking_append(blanks(1, 0..3)).await.expect("written");
+    let mut progress = log.progress();
+    *log.disk_fault().await = Some(io::ErrorKind::Other);
+    log.truncate_after(Some(log_id(1, 1))).await.expect("queued");
+    progress.changed().await.expect("the record is tried");
+    *log.disk_fault().await = None;
+    let voted = tokio::time::timeout(Duration::from_secs(30), log.save_vote(&Vote::new(2, 1))).await;
+    assert!(voted.expect("an answer").is_err() && log.blocking_append(blanks(2, 2..3)).await.is_err());
+    assert!(log.failure().is_some_and(|failure| failure.contains("can't be written")), "{:?}", log.failure());
+}
+
+/// Files went after an append, and that waited for room.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_log_deletes_its_purged_files() {
+    use openraft::storage::RaftLogStorage as _;
+
+    let dir = TempDir::new().expect("a directory");
+    open(dir.path()).blocking_append(blanks(1, 0..3)).await.expect("written");
+    let mut log = reopened(dir.path()).await;
+    log.blocking_append(blanks(1, 3..6)).await.expect("written");
+    *log.disk_fault().await = Some(io::ErrorKind::StorageFull);
+    log.contents().append(blanks(1, 6..7), None);
+    log.purge(log_id(1, 2)).await.expect("purged");
+    let files =
+        || Ok(std::fs::read_dir(dir.path())?.flatten().filter(|file| file.path().extension().is_some_and(|of| of == "log")).count());
+    kvstore_testkit::wait_until("the first file is deleted", Duration::from_secs(30), || files().map(|files| files == 1 && log.is_full()))
+        .expect("in time");
+    *log.disk_fault().await = None;
+    log.blocking_append(blanks(1, 7..8)).await.expect("written once there is room");
+    drop(log);
+    assert_eq!(terms(&mut reopened(dir.path()).await).await, [3, 4, 5, 6, 7].map(|index| (1, index)));
+}
+
+/// It began with the first entry that there was, and messages number entries by their place.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_from_before_the_log_gives_no_later_entries() {
+    use futures_util::TryStreamExt as _;
+    use openraft::storage::RaftLogStorage as _;
+
+    let dir = TempDir::new().expect("a directory");
+    let mut log = open(dir.path());
+    log.blocking_append(blanks(1, 0..10)).await.expect("written");
+    log.purge(log_id(1, 4)).await.expect("purged");
+    assert!(log.read_piece(4..10).is_err_and(|error| is_purged(&error)));
+    assert!(log.entries_stream(4..10).await.try_collect::<Vec<_>>().await.is_err(), "for the state machine");
+    assert!(log.limited_get_log_entries(4, 10).await.expect("no error, which would end the node").is_empty(), "for a sender");
+    assert_eq!(log.read_piece(5..10).expect("readable").len(), 5);
+}
+
+/// The log was taken to begin after the truncated entries, which left a hole before it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_whose_oldest_file_begins_with_truncated_entries_has_those_that_replace_them() {
+    use openraft::storage::RaftLogStorage as _;
+
+    let dir = TempDir::new().expect("a directory");
+    open(dir.path()).blocking_append(blanks(1, 0..6)).await.expect("written");
+    let mut log = reopened(dir.path()).await;
+    log.blocking_append(blanks(1, 6..7)).await.expect("written");
+    log.truncate_after(Some(log_id(1, 2))).await.expect("truncated");
+    log.blocking_append(blanks(2, 3..8)).await.expect("written");
+    log.purge(log_id(1, 2)).await.expect("purged");
+    log.blocking_append(blanks(2, 8..9)).await.expect("written");
+    drop(log);
+    assert_eq!(terms(&mut reopened(dir.path()).await).await, [3, 4, 5, 6, 7, 8].map(|index| (2, index)));
+}
+
+/// The others committed, and each write stayed in the leader's memory.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_sync_stands_still_appends_no_more_than_a_limit() {
+    use futures_util::FutureExt as _;
+
+    let dir = TempDir::new().expect("a directory");
+    let log = open(dir.path());
+    let stalled = log.disk_fault().await;
+    let record = CommitRecord { meta: vec![("large".into(), vec![0; 1 << 19])], ..CommitRecord::default() };
+    let proposal = Proposal::new(record.position, record);
+    let mut appended = 0;
+    while log.room_for_leader(1).now_or_never().is_some() {
+        log.contents().append(vec![Entry::new(log_id(1, appended), EntryPayload::Normal(proposal.clone()))], None);
+        log.0.state.changed.notify_all();
+        appended += 1;
+        assert!(appended * proposal.bytes() < 32 << 20, "{appended} entries wait for the disk");
+    }
+    drop(stalled);
+    assert!(tokio::time::timeout(Duration::from_secs(30), log.room_for_leader(1)).await.expect("room, once they are written"));
 }

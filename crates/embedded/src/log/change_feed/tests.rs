@@ -158,3 +158,41 @@ fn records_in_memory_give_way_to_pages() {
         query.after = read(&followed.feed, &query, ReadTier::Disk).expect("readable").next;
     }
 }
+
+/// A feed at record 5, and a listener that waits there.
+fn waiting_at_five() -> (Followed, Arc<ChangeFeed>, FeedQuery, Waiting) {
+    let mut followed = Followed::new(Budget::default());
+    (0..5).for_each(|number| followed.commit(vec![change(number, number, 10)]));
+    let feed = Arc::new(followed.restarted());
+    let query = after(feed.end(), "");
+    let waiting = feed.wait(&query).expect("it has read everything");
+    (followed, feed, query, waiting)
+}
+
+fn publish(feed: &ChangeFeed, number: u64) {
+    let record = CommitRecord { keys: vec![change(number, number, 10)], ..CommitRecord::default() };
+    feed.publish(RecordId { number, run: feed.end().run }, &record, LogOffset::default());
+}
+
+/// The next record woke it with the place before that record, and a time-out gave it the new end.
+#[tokio::test]
+async fn a_listener_that_waits_through_a_copy_loses_its_cursor() {
+    for (before, later) in [(None, None), (None, Some(10)), (Some(6), Some(10))] {
+        let (_files, feed, mut query, mut waiting) = waiting_at_five();
+        before.into_iter().for_each(|number| publish(&feed, number));
+        feed.restart(RecordId { number: 9, run: query.after.run });
+        later.into_iter().for_each(|number| publish(&feed, number));
+        query.after = waiting.until(tokio::time::Instant::now()).await.expect("the copy wakes it").after;
+        let read = feed.read(&query, &waiting.found(), ReadTier::Disk).map(|page| page.value);
+        assert!(matches!(read, Err(EngineError::Purged)), "records {before:?} and {later:?} around the copy: {read:?}");
+    }
+}
+
+/// A stopping node closes its feed before it applies its last entries.
+#[tokio::test]
+async fn a_listener_that_a_stop_lets_go_keeps_its_place() {
+    let (_files, feed, query, mut waiting) = waiting_at_five();
+    feed.close();
+    publish(&feed, 6);
+    assert_eq!(waiting.until(tokio::time::Instant::now()).await.err(), Some(query.after));
+}

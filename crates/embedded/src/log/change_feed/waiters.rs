@@ -135,6 +135,17 @@ impl Waiters {
         }
     }
 
+    /// Wakes all listeners at this place, and forgets which records are for them: each has to read on by itself.
+    pub(super) fn interrupt(&mut self, after: FeedCursor) {
+        let turn = Instant::now();
+        let prefixes = std::mem::take(&mut self.by_length).into_values().flat_map(HashMap::into_values);
+        for wake in prefixes.flat_map(|listeners| listeners.asleep.into_values()) {
+            // One that is leaving needs nothing.
+            let _ = wake.send(Woken { after, turn });
+        }
+        self.woken = 0;
+    }
+
     /// Lets all go, now and from now on.
     pub(super) fn close(&mut self) {
         self.by_length.clear();

@@ -16,17 +16,19 @@ use super::{
 };
 use crate::config::ChangesKept;
 
-struct Closed {
+/// A segment that is no longer appended to.
+#[derive(Clone)]
+pub(crate) struct ClosedSegment {
     path: PathBuf,
     /// Its last record.
-    last: u64,
-    bytes: u64,
-    closed: Instant,
+    pub(crate) last: u64,
+    pub(crate) bytes: u64,
+    pub(crate) closed: Instant,
 }
 
 /// The closed segments of a log, oldest first.
 pub(super) struct ClosedSegments {
-    segments: VecDeque<Closed>,
+    segments: VecDeque<ClosedSegment>,
     bytes: u64,
     /// When the last record before the oldest segment was written, or a later time, where that is known.
     oldest: Option<SystemTime>,
@@ -40,7 +42,7 @@ impl ClosedSegments {
         for name in segment::list(dir, store)?.into_iter().rev() {
             let file = fs::metadata(&name.path)?;
             let first = first_number(&name)?;
-            closed.segments.push_front(Closed { path: name.path, last, bytes: file.len(), closed: Instant::now() });
+            closed.segments.push_front(ClosedSegment { path: name.path, last, bytes: file.len(), closed: Instant::now() });
             closed.bytes += file.len();
             closed.oldest = file.modified().ok();
             last = first.map_or(last, |first| first.saturating_sub(1));
@@ -50,8 +52,12 @@ impl ClosedSegments {
 
     /// Notes that a segment was closed that ends with record `last`.
     pub(super) fn push(&mut self, name: &Name, last: u64, bytes: u64) {
-        self.segments.push_back(Closed { path: name.path.clone(), last, bytes, closed: Instant::now() });
+        self.segments.push_back(ClosedSegment { path: name.path.clone(), last, bytes, closed: Instant::now() });
         self.bytes += bytes;
+    }
+
+    pub(super) fn to_vec(&self) -> Vec<ClosedSegment> {
+        self.segments.iter().cloned().collect()
     }
 
     pub(super) const fn bytes(&self) -> u64 {

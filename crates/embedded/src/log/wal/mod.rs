@@ -26,7 +26,7 @@ mod segment;
 #[cfg(test)]
 mod tests;
 
-use std::{io, os::unix::fs::FileExt as _, path::Path, sync::Arc};
+use std::{io, os::unix::fs::FileExt as _, path::Path, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use kvstore_storage::create_private_dir;
@@ -39,15 +39,15 @@ use self::{
     ahead::{Ahead, Filling, Prepared},
     closed::ClosedSegments,
     record::{ALIGNMENT, HEADER_BYTES, Header},
-    segment::{FIRST_RECORD, Name},
+    segment::{FIRST_RECORD, Name, SEGMENT_BYTES},
 };
 pub(crate) use self::{
+    closed::ClosedSegment,
     figures::LogFigures,
     log_reader::{LogOffset, LogReader, Records},
     reader::Record,
     record::RecordId,
     recovery::Recovery,
-    segment::SEGMENT_BYTES,
 };
 use crate::{
     config::ChangesKept,
@@ -60,6 +60,7 @@ const SMALL_BYTES: u64 = 64 << 10;
 const COPIED_BYTES_MAX: usize = 64 << 10;
 /// A buffer that grew beyond this is not kept.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
+const SYNC_METRIC: &str = "kvstore_log_sync_seconds";
 
 /// A record was not appended, or may not have been.
 #[derive(Debug, thiserror::Error)]
@@ -90,6 +91,7 @@ pub(crate) struct WriteAheadLog {
     fills: bool,
     buffer: Vec<u8>,
     figures: Arc<LogFigures>,
+    sync_seconds: metrics::Histogram,
 }
 
 impl WriteAheadLog {
@@ -100,6 +102,7 @@ impl WriteAheadLog {
         let (last, _) = recovered.last();
         let closed = ClosedSegments::read(dir, store, last.number)?;
         let name = Name::new(dir, store, recovered.next_segment());
+        metrics::describe_histogram!(SYNC_METRIC, metrics::Unit::Seconds, "Time that a sync of the log takes.");
         let log = Self {
             store: store.to_owned(),
             last,
@@ -113,6 +116,7 @@ impl WriteAheadLog {
             fills: overwrites_in_place(dir),
             buffer: Vec::new(),
             figures: Arc::default(),
+            sync_seconds: metrics::histogram!(SYNC_METRIC),
         };
         log.note_size();
         Ok(log)
@@ -149,7 +153,9 @@ impl WriteAheadLog {
             // Not every file system keeps the room that it gave.
             return Err(if is_full(&error) && self.take_back().is_ok() { no_room(error) } else { AppendError::Failed(error) });
         }
+        let began = Instant::now();
         self.current.file.sync_data().map_err(AppendError::Failed)?;
+        self.sync_seconds.record(began.elapsed());
         self.at += bytes;
         self.figures.note_appended(bytes);
         self.note_size();
@@ -249,6 +255,11 @@ impl WriteAheadLog {
     pub(crate) fn purge(&mut self, number: u64, kept: &ChangesKept, missing_bytes: u64) {
         self.ahead.delete(self.closed.purge(number, kept, missing_bytes));
         self.note_size();
+    }
+
+    /// Its closed segments, oldest first.
+    pub(crate) fn closed_segments(&self) -> Vec<ClosedSegment> {
+        self.closed.to_vec()
     }
 
     /// Its figures, which can be read while it is held.

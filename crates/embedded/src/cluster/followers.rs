@@ -1,0 +1,133 @@
+//! `Followers`: what a leader knows of the nodes that it sends its log to: from which entry each needs it, and which are short of disk space.
+//!
+//! It keeps facts. How much log they may hold is decided in `log_bound.rs`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
+
+use kvstore_storage::Shortage;
+use openraft::{
+    LogIdOptionExt as _,
+    raft::{AppendEntriesRequest, AppendEntriesResponse},
+};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::raft_types::{LogId, Types};
+use crate::mutant;
+
+/// How a node is brought up to date.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transfer {
+    Entries,
+    /// By a copy, and the entries after it until it has caught up.
+    Copy,
+}
+
+/// A node's need of the log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Need {
+    pub(crate) transfer: Transfer,
+    /// The index of the first entry that it lacks.
+    pub(crate) from: u64,
+    /// The time since it last took entries. Zero while a copy is under way, whose calls have time limits of their own.
+    pub(crate) idle: Duration,
+}
+
+#[derive(Default)]
+pub(crate) struct Followers {
+    nodes: Mutex<Nodes>,
+    /// The index before which no entry is sent any more.
+    kept_from: watch::Sender<u64>,
+}
+
+#[derive(Default)]
+struct Nodes {
+    /// By id: how it is brought up to date, the first entry that it lacks, and since when.
+    progress: BTreeMap<u64, (Transfer, u64, Instant)>,
+    /// The first entries after the copies that are under way.
+    copies: Vec<Weak<u64>>,
+    short_of_room: BTreeSet<u64>,
+}
+
+/// A copy that is under way. The entries after it are needed until this is dropped.
+pub(crate) struct CopyUnderWay(Arc<u64>);
+
+impl Followers {
+    /// Notes a node's answer to an append.
+    pub(crate) fn answered(
+        &self,
+        id: u64,
+        request: &AppendEntriesRequest<Types>,
+        answer: &AppendEntriesResponse<Types>,
+        is_short_of_room: bool,
+    ) {
+        let mut nodes = self.nodes.lock();
+        if is_short_of_room {
+            nodes.short_of_room.insert(id);
+        } else {
+            nodes.short_of_room.remove(&id);
+        }
+        let Some(last) = request.entries.last().filter(|_| matches!(answer, AppendEntriesResponse::Success)) else { return };
+        let is_behind = Some(last.log_id) < request.leader_commit;
+        let transfer = nodes.progress.get(&id).filter(|_| is_behind).map_or(Transfer::Entries, |(transfer, ..)| *transfer);
+        nodes.progress.insert(id, (transfer, last.log_id.index + 1, Instant::now()));
+    }
+
+    /// Notes that a node is sent a copy that ends with this entry, or a later one.
+    pub(crate) fn begin_copy(&self, last: Option<LogId>) -> CopyUnderWay {
+        let (from, mut nodes) = (Arc::new(last.next_index()), self.nodes.lock());
+        nodes.copies.retain(|copy| copy.strong_count() > 0);
+        nodes.copies.push(Arc::downgrade(&from));
+        CopyUnderWay(from)
+    }
+
+    /// Notes that a node has installed its copy.
+    pub(crate) fn end_copy(&self, id: u64, copy: CopyUnderWay) {
+        self.nodes.lock().progress.insert(id, (Transfer::Copy, *copy.0, Instant::now()));
+    }
+
+    pub(crate) fn needs(&self) -> Vec<Need> {
+        let nodes = self.nodes.lock();
+        let copies =
+            nodes.copies.iter().filter_map(Weak::upgrade).map(|from| Need { transfer: Transfer::Copy, from: *from, idle: Duration::ZERO });
+        nodes
+            .progress
+            .values()
+            .map(|(transfer, from, since)| Need { transfer: *transfer, from: *from, idle: since.elapsed() })
+            .chain(copies)
+            .collect()
+    }
+
+    /// Ends the transfers that need entries before this index.
+    pub(crate) fn give_up_before(&self, index: u64) {
+        self.kept_from.send_if_modified(|kept_from| std::mem::replace(kept_from, index.max(*kept_from)) < index);
+    }
+
+    /// Waits until the entry after this one is given up.
+    pub(crate) async fn given_up(&self, previous: Option<LogId>) {
+        let is_given_up = |kept_from: &u64| previous.next_index() < *kept_from && !mutant::is("waits-for-a-full-follower");
+        // The sender is a part of this, so it is never closed.
+        let _ = self.kept_from.subscribe().wait_for(is_given_up).await;
+    }
+
+    /// Refuses what needs room where no majority of the voters has any: each write would bring their disks nearer to zero, where they take no
+    /// deletes either.
+    pub(crate) fn check_room(&self, voters: impl FnOnce() -> Vec<u64>) -> Result<(), Shortage> {
+        if self.nodes.lock().short_of_room.is_empty() {
+            return Ok(());
+        }
+        let (voters, nodes) = (voters(), self.nodes.lock());
+        let short = voters.iter().filter(|id| nodes.short_of_room.contains(id)).count();
+        if 2 * short < voters.len() || short == 0 {
+            return Ok(());
+        }
+        Err(Shortage::Refused(format!(
+            "{short} of the cluster's {} nodes are below their free-space floor; deletes are still taken",
+            voters.len()
+        )))
+    }
+}

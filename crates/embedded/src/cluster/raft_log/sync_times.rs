@@ -1,0 +1,55 @@
+//! `SyncTimes`: how long the log's disk takes, for the choice of a leader. It is given the time.
+
+use std::time::{Duration, Instant};
+
+/// The typical sync is the median of so many: one slow sync says nothing.
+const SAMPLES: usize = 5;
+/// A sync that ended longer ago counts as a fast one.
+const SAMPLE_AGE_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub(super) struct SyncTimes {
+    running_since: Option<Instant>,
+    /// The end and the length of the last syncs, newest first.
+    samples: [Option<(Instant, Duration)>; SAMPLES],
+}
+
+impl SyncTimes {
+    pub(super) const fn begin(&mut self, now: Instant) {
+        self.running_since = Some(now);
+    }
+
+    pub(super) fn end(&mut self, now: Instant) {
+        self.samples.rotate_right(1);
+        self.samples[0] = self.running_since.take().map(|began| (now, now - began));
+    }
+
+    /// The longer of the running sync's age and a typical recent sync.
+    pub(super) fn delay(&self, now: Instant) -> Duration {
+        let recent = |sample: Option<(Instant, Duration)>| sample.filter(|(ended, _)| now - *ended <= SAMPLE_AGE_MAX);
+        let mut lengths = self.samples.map(|sample| recent(sample).map_or(Duration::ZERO, |(_, length)| length));
+        lengths.sort_unstable();
+        lengths[SAMPLES / 2].max(self.running_since.map_or(Duration::ZERO, |began| now - began))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delay_is_that_of_most_recent_syncs_or_of_the_running_one() {
+        let (mut times, mut now, slow) = (SyncTimes::default(), Instant::now(), Duration::from_millis(400));
+        let mut delays = Vec::new();
+        for _ in 0..3 {
+            times.begin(now);
+            now += slow;
+            times.end(now);
+            delays.push(times.delay(now));
+        }
+        assert_eq!(delays, [Duration::ZERO, Duration::ZERO, slow]);
+        assert_eq!(times.delay(now + 2 * SAMPLE_AGE_MAX), Duration::ZERO, "long after them");
+        times.begin(now);
+        assert_eq!(times.delay(now + 5 * slow), 5 * slow, "while one stands still");
+    }
+}

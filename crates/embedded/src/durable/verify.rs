@@ -1,0 +1,26 @@
+//! Verification of a checkpoint: every row of its tables is read, so that the engine compares its checksums. It does not know what rows mean.
+
+use std::{ops::ControlFlow, path::Path};
+
+use kvstore_storage::{EngineError, OpenError};
+use tokio_util::sync::CancellationToken;
+
+use crate::tables::{ReadMode, Span, Table, Tables};
+
+/// It runs beside a serving node, and caches next to nothing.
+const MEMORY_MB: u64 = 32;
+
+/// Reads the database in a directory to its end. Nothing in the directory changes.
+///
+/// # Errors
+/// [`EngineError::Damaged`] for wrong bytes; [`EngineError::Read`] where it can't be read, or is cancelled.
+pub(super) fn verify<T: Tables>(path: &Path, cancel: &CancellationToken) -> Result<(), EngineError> {
+    let tables = T::open_read_only(path, MEMORY_MB).map_err(|error| match error {
+        OpenError::Damaged(what) => EngineError::Damaged(what),
+        error => EngineError::Read(error.to_string()),
+    })?;
+    let visit = |_: &[u8], _: &[u8]| {
+        if cancel.is_cancelled() { Err(EngineError::Read("the check was cancelled".into())) } else { Ok(ControlFlow::<()>::Continue(())) }
+    };
+    Table::ALL.into_iter().try_for_each(|table| tables.scan(table, Span::default(), None, ReadMode::Uncached, visit).map(drop))
+}
