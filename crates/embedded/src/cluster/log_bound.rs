@@ -9,7 +9,10 @@
 //!
 //! Followers and copies get half of the room above the free-space floor at most. Below the floor only a restart holds anything.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use openraft::{LogIdOptionExt as _, async_runtime::WatchReceiver as _};
 
@@ -19,7 +22,7 @@ use super::{
     raft_log::LogFile,
     replica::Replica,
 };
-use crate::{config::ChangesKept, disk::reserve, mutant};
+use crate::{config::ChangesKept, disk::reserve, engine::Disk, mutant};
 
 /// What a follower may hold beyond the changes that are kept, however small the data are.
 const FOLLOWER_BYTES_MIN: u64 = 128 << 20;
@@ -72,13 +75,16 @@ impl<E: Replica> Member<E> {
         if let Some(failure) = log.failure() {
             return self.state.fail(failure);
         }
-        let holders = tokio::task::block_in_place(|| {
-            self.snapshots.inbox.remove_if_idle(Instant::now());
-            self.engine.persisted().map(|persisted| self.holders(persisted.number))
+        let (engine, inbox) = (Arc::clone(&self.engine), Arc::clone(&self.snapshots.inbox));
+        let read = tokio::task::spawn_blocking(move || {
+            inbox.remove_if_idle(Instant::now());
+            engine.persisted().map(|persisted| (persisted.number, engine.disk()))
         });
-        let holders = match holders {
-            Ok(holders) => holders,
-            Err(error) => return tracing::warn!(%error, "log files stay: it can't be read how much of them is in tables"),
+        let holders = match read.await {
+            Ok(Ok((persisted, disk))) => self.holders(persisted, disk),
+            Ok(Err(error)) => return tracing::warn!(%error, "log files stay: it can't be read how much of them is in tables"),
+            // The node is ending.
+            Err(_) => return,
         };
         let needless = log.oldest_files_while(|file| !holders.hold(file)).map_or(0, |file| file.end);
         // Also with nothing to purge: on a full disk the state machine waits, and notes no snapshot.
@@ -90,10 +96,10 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    fn holders(&self, persisted: u64) -> Holders {
+    fn holders(&self, persisted: u64, disk: Option<Disk>) -> Holders {
         let log = &self.log.raft_log;
         let (log_bytes, floor_bytes) = (log.figures().bytes(), self.engine.floor_bytes());
-        let (free_bytes, used_bytes) = self.engine.disk().map_or((u64::MAX, 0), |disk| (disk.free_bytes, disk.used_bytes));
+        let (free_bytes, used_bytes) = disk.map_or((u64::MAX, 0), |disk| (disk.free_bytes, disk.used_bytes));
         // A quota has no number that could be asked for.
         let refused_bytes = if log.is_full() || self.engine.refusal().is_some() { reserve::RUNNING_BYTES } else { 0 };
         Holders {

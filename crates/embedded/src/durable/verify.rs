@@ -22,5 +22,7 @@ pub(super) fn verify<T: Tables>(path: &Path, cancel: &CancellationToken) -> Resu
     let visit = |_: &[u8], _: &[u8]| {
         if cancel.is_cancelled() { Err(EngineError::Read("the check was cancelled".into())) } else { Ok(ControlFlow::<()>::Continue(())) }
     };
-    Table::ALL.into_iter().try_for_each(|table| tables.scan(table, Span::default(), None, ReadMode::Uncached, visit).map(drop))
+    [Table::Entries, Table::Values, Table::Expiry, Table::Requests, Table::Meta]
+        .into_iter()
+        .try_for_each(|table| tables.scan(table, Span::default(), None, ReadMode::Uncached, visit).map(drop))
 }
