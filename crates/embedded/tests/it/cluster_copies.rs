@@ -102,7 +102,9 @@ async fn broken_transfers_leave_no_files() {
 /// The new node got the same rotten block, and so did each one after it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_a_rotten_table_gives_no_copy_and_says_that_it_is_damaged() {
-    let mut rig = store_with_values().await;
+    let mut rig = Rig::empty();
+    // A single table: no compaction meets the damage first.
+    begin_with(&rig, [("cold".to_owned(), value(0))].into_iter()).await;
     let files = fs::read_dir(rig.data(0).join("db-000001")).expect("a database").flatten().map(|file| file.path());
     let blob = files.filter(|path| path.extension().is_some_and(|extension| extension == "blob")).min().expect("a file of large values");
     fs::File::options().write(true).open(blob).and_then(|file| file.write_all_at(b"~", 500_000)).expect("writable");

@@ -173,7 +173,8 @@ async fn no_entry_is_applied_ahead_of_a_copy() {
     assert!(timeout(A_WHILE, pending).await.is_err(), "the entries wait for the disk");
     let mut install = pin!(node.intake.install(leader(1), other.snapshot(log_id(1, 9))));
     assert!(timeout(A_WHILE, &mut install).await.is_err(), "the copy waits for them");
-    assert_eq!(node.engine.applied().number, 1, "neither they nor the copy are applied");
+    let accepted = node.intake.raft.with_raft_state(|state| state.snapshot_meta.last_log_id).await.expect("Raft runs");
+    assert_eq!((accepted, node.engine.applied().number), (None, 1), "Raft has no copy yet, and has not applied the entries");
     drop(stalled);
     assert_eq!(in_time(install).await, Ok(leader(1)));
     node.commit(1, vec![blank(1, 10)]).await;
