@@ -6,7 +6,7 @@ RELEASE := cargo build --release --locked
 BIN := $(or $(CARGO_TARGET_DIR),target)/release
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test build tools package run test lint fmt docs bench bench-large torture torture-cluster torture-postgres test-ha models fuzz-api
+.PHONY: help deps deps-test build tools package run test lint fmt docs bench bench-large torture torture-cluster torture-postgres test-upgrade test-ha models fuzz-api
 
 help: ## Show the commands
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -65,6 +65,13 @@ torture-cluster: tools ## Failovers, and rounds of faults, of clusters of three 
 	$(BIN)/kvstore-torture cluster --nodes 5 --failovers 0 --handovers 0
 	cargo build --locked -p kvstore --features mutants --target-dir $(BIN)/../mutants
 	$(BIN)/kvstore-torture cluster-mutants --binary $(BIN)/../mutants/debug/kvstore
+
+# FROM names the commit to upgrade from; the default is the first with clusters.
+FROM ?= 6737fe5
+test-upgrade: deps-test ## A cluster of an earlier commit is upgraded node by node, under writes
+	rm -rf $(BIN)/../earlier/tree && mkdir -p $(BIN)/../earlier/tree && git archive $(FROM) | tar -x -C $(BIN)/../earlier/tree
+	cd $(BIN)/../earlier/tree && CARGO_TARGET_DIR=../target $(MAKE) build
+	KVSTORE_TEST_EARLIER_BINARY=$(abspath $(BIN)/../earlier/target/release/kvstore) cargo test --locked -p kvstore --test it cluster_upgrade -- --ignored --nocapture
 
 test-ha: tools ## 10 failovers of PostgreSQL under Patroni
 	$(BIN)/kvstore-torture ha --failovers 10

@@ -66,6 +66,7 @@ macro_rules! with_operations {
             ReadMembers  read_members  Unshed    [GET "/kv-store/v1/cluster/members/", HEAD "/kv-store/v1/cluster/members/"] [BadQuery, NotSupported]
             AddMember    add_member    Unshed    [POST "/kv-store/v1/cluster/members/"]                      [BadQuery, BadJson, BadItems, MediaType, MembersUnfit, NotSupported, Unavailable]
             RemoveMember remove_member Unshed    [DELETE "/kv-store/v1/cluster/members/{id}/"]               [BadQuery, MembersUnfit, NotSupported, Unavailable]
+            MoveLead     move_lead     Unshed    [POST "/kv-store/v1/cluster/leader/"]                       [BadQuery, BadJson, BadItems, MediaType, MembersUnfit, NotSupported, Unavailable]
             ReadTokens   read_tokens   Unshed    [GET "/kv-store/v1/tokens/", HEAD "/kv-store/v1/tokens/"]   [BadQuery, TokensUnfit, Unavailable]
             CreateToken  create_token  Unshed    [POST "/kv-store/v1/tokens/"]                               [BadQuery, BadJson, BadItems, MediaType, TokensUnfit, Unavailable]
             RevokeToken  revoke_token  Unshed    [DELETE "/kv-store/v1/tokens/{name}/"]                      [BadQuery, TokensUnfit, TokenNotFound, Unavailable]

@@ -129,6 +129,11 @@ impl Address {
         self.one_of("cluster/members", id)
     }
 
+    /// The leader of the cluster.
+    pub(crate) fn leader(&self) -> String {
+        self.one_of("cluster/leader", "")
+    }
+
     /// All tokens, or one of them by its name.
     pub(crate) fn tokens(&self, name: &str) -> String {
         self.one_of("tokens", name)

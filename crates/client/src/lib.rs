@@ -43,7 +43,7 @@ pub use entry::{Entry, RawEntry};
 pub use error::{ClientError, Fault, Problem, WriteOutcome};
 pub use health::{Health, Readiness};
 pub use import_line::{ImportLine, ImportLineError, Lines};
-pub use members::ClusterMember;
+pub use members::{ClusterHealth, ClusterMember, MemberHealth};
 pub use pages::{PageQuery, Pages};
 pub use patch::{PatchAnswer, PatchOptions};
 pub use prefix::Prefix;

@@ -22,9 +22,31 @@ pub struct ClusterMember {
     pub last_contact_ms: Option<u64>,
 }
 
-#[derive(Deserialize)]
-struct WireMembers {
-    members: Vec<ClusterMember>,
+/// A cluster, as one of its nodes sees it. What an earlier version of the server does not report is `None`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterHealth {
+    /// Its nodes; the one that is asked comes first.
+    pub members: Vec<MemberHealth>,
+    /// Whether that node reaches a leader and a majority.
+    pub has_leader: Option<bool>,
+    /// How many more nodes may fail before writes stop.
+    pub nodes_to_spare: Option<u32>,
+    /// What is wrong with the cluster as a whole.
+    pub problem: Option<String>,
+}
+
+/// A node of a cluster, with its health.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct MemberHealth {
+    /// The node.
+    #[serde(flatten)]
+    pub member: ClusterMember,
+    /// Whether it answers the node that was asked.
+    pub reachable: Option<bool>,
+    /// What is wrong with it, and what to do.
+    pub problem: Option<String>,
 }
 
 impl Client {
@@ -33,12 +55,29 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn members(&self) -> Result<Vec<ClusterMember>, ClientError> {
-        let url = self.address.members("");
-        let wire: WireMembers = self.send(Repeat::Never, Pass::Success, || self.http.get(&url)).await?.json()?;
-        Ok(wire.members)
+        Ok(self.cluster_health().await?.members.into_iter().map(|health| health.member).collect())
     }
 
-    /// Takes an empty node into the cluster, in place of a lost one where that is named. It takes as long as copying the data does.
+    /// The same, with what is wrong.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn cluster_health(&self) -> Result<ClusterHealth, ClientError> {
+        let url = self.address.members("");
+        self.send(Repeat::Never, Pass::Success, || self.http.get(&url)).await?.json()
+    }
+
+    /// Hands the lead to a node.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn move_lead(&self, id: &str) -> Result<(), ClientError> {
+        let (url, body) = (self.address.leader(), serde_json::json!({ "id": id }));
+        self.send(Repeat::Never, Pass::Success, || self.http.post(&url).json(&body)).await.map(drop)
+    }
+
+    /// Takes an empty node into the cluster, in place of a lost one where that is named. It takes as long as copying the data does. Of a member
+    /// the URL is its new address.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -35,6 +35,8 @@ pub(crate) const SCAN_THREADS: usize = 8;
 pub(crate) const CHANGES_THREADS: usize = 2;
 /// How long a listener that is behind has such a thread, before the next one's turn.
 pub(crate) const CHANGES_TURN_MS_MAX: u64 = 20;
+/// Records that a turn reads however long it takes, so that a busy machine does not hand out pages of one change.
+pub(crate) const CHANGES_TURN_RECORDS_MIN: u64 = 64;
 /// How long one request looks through changes that are not for it. Its answer is empty then, and moves its cursor on.
 pub(crate) const CHANGES_SEARCH_MS_MAX: u64 = 3_000;
 /// How long a clock that is far past the last write must hold after a start until expired entries are removed by it.

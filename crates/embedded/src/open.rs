@@ -8,7 +8,7 @@ use kvstore_types::{FeedCursor, Timestamp};
 use crate::{
     cluster::{
         Accept, ClusterStore, Membership, Parts, Proposals, QuorumLog, RAFT, RaftLog, Replica, StateMachine, alone, catch_up, entry_id,
-        node_id, settle_alone,
+        is_half_recovered, node_id, own_url, settle_alone,
     },
     config::EmbeddedConfig,
     data_dir,
@@ -19,6 +19,7 @@ use crate::{
         wal::{RecordId, mark},
     },
     memory::MemoryEngine,
+    mutant,
     rocksdb::{RocksEngine, RocksTables},
     store::Embedded,
     tables::Tables,
@@ -54,23 +55,37 @@ pub fn open_cluster(config: &EmbeddedConfig, clock: Arc<dyn Clock>, membership: 
             "ACCEPT_LOSS is for a single node and changes nothing here: a node of a cluster that lost something has to be replaced"
         );
     }
-    let (engine, Opened { log, raft_log, proposals, applied, begins }) = open_member(config)?;
+    let root = config.data_dir.clone();
+    let predecessor = data_dir::set_aside::carry_out(&root, RAFT)?;
+    let (engine, Opened { log, raft_log, proposals, applied, begins }) = open_member(config, MissingLog::Refuse)?;
     let id = node_id(engine.id())?;
+    if is_half_recovered(&engine, id) {
+        return Err(OpenError::Incomplete("a `kvstore cluster recover` was not finished here; run it again".into()));
+    }
     match entry_id(applied).filter(|_| raft_log.is_new()) {
         Some(last) if begins => raft_log.begin_after(last, id),
         // It has forgotten its vote, and what it promised to keep.
         Some(_) => return Err(log_is_missing(&config.data_dir)),
         None => {}
     }
-    let parts = Parts { id, engine: Arc::new(engine), log, raft_log, proposals, budget: config.budget.clone() };
+    let parts = Parts { id, engine: Arc::new(engine), log, raft_log, proposals, budget: config.budget.clone(), root, predecessor };
     let started = ClusterStore::start(parts, membership, clock, config.reclaim_every);
     let (store, accept) = started.map_err(|error| error.downcast().unwrap_or_else(|error| OpenError::Other(error.to_string())))?;
     Ok((store, accept))
 }
 
 /// What to do where a node's log is not what it was.
-const ELSEWHERE: &str =
-    "Put its files back; or remove the data directory, and have the node replaced (`kvstore cluster replace`): the others have its data";
+const ELSEWHERE: &str = "If the other nodes serve without this one, move its data directory away, start it empty, and run `kvstore cluster replace`; \
+    never restore a member's disk from an older image. If this is the last node, or a `kvstore cluster recover` failed, keep the directory: move \
+    what is left of raft/ out of it, and run `kvstore cluster recover`, which goes on with what the tables have";
+
+/// What an opening does where a member's log is gone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MissingLog {
+    Refuse,
+    UseTables,
+}
+
 /// What was opened beside a node's engine.
 struct Opened {
     log: Arc<QuorumLog>,
@@ -84,11 +99,15 @@ fn log_is_missing(root: &Path) -> OpenError {
     OpenError::Incomplete(format!("the cluster's log in {} is missing. Nothing was changed. {ELSEWHERE}", root.join(RAFT).display()))
 }
 
-fn open_member(config: &EmbeddedConfig) -> Result<(RocksEngine, Opened), OpenError> {
+fn open_member(config: &EmbeddedConfig, missing_log: MissingLog) -> Result<(RocksEngine, Opened), OpenError> {
     let mut opened = None;
     let engine = RocksEngine::open_member(config, &mut |LogOf { root, identity, applied, begins }| {
         // The first start made it before it named the database. Also a node that has nothing in tables yet may have promised something.
-        if !begins && root.join("CURRENT").exists() && !root.join(RAFT).exists() {
+        if !begins
+            && root.join("CURRENT").exists()
+            && !root.join(RAFT).exists()
+            && (missing_log == MissingLog::Refuse || applied.number == 0)
+        {
             return Err(log_is_missing(root));
         }
         let raft_log = RaftLog::open(&root.join(RAFT), identity, entry_id(applied).as_ref(), config.changes_kept);
@@ -124,23 +143,24 @@ pub fn begin_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenError
 }
 
 /// Makes what one node of a cluster has, which no process uses, the beginning of a new cluster: for when a majority of the others is lost for
-/// good. `url` is where others will reach it; without it, where they did. Blocks.
+/// good. `url` is where others will reach it; without it, where they did. After a failure it can be run again. Blocks.
 ///
 /// # Errors
 /// See [`OpenError`].
 pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(), OpenError> {
     must_exist(config)?;
-    let (engine, Opened { log, raft_log, proposals, .. }) = open_member(config)?;
+    let missing_log = if mutant::is("recover-cannot-be-repeated") { MissingLog::Refuse } else { MissingLog::UseTables };
+    let (engine, Opened { log, raft_log, proposals, .. }) = open_member(config, missing_log)?;
     let before = node_id(engine.id())?;
     let other = |error: EngineError| OpenError::Other(error.to_string());
     let (engine, id) = (Arc::new(engine), data_dir::new_id().map_err(|error| OpenError::Other(error.to_string()))?);
     let replica: Arc<dyn Replica> = Arc::clone(&engine) as _;
     let state = StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), proposals, raft_log.passed_over()).map_err(other)?;
     catch_up(&*replica, &raft_log, &state, u64::MAX)?;
-    let url = url.map(str::to_owned).or_else(|| state.url_of(before));
+    let url = url.map(str::to_owned).or_else(|| own_url(&state, before));
     let url = url.ok_or_else(|| OpenError::Other("it was never a part of a cluster".into()))?;
     settle_alone(&*replica, alone(&id, &url)?, &config.data_dir)?;
-    engine.begin_cluster(&id).map_err(other)
+    engine.begin_cluster(&id).map_err(|error| OpenError::Other(format!("{error}; mend that, and run `kvstore cluster recover` again")))
 }
 
 /// A cluster begins with what is there, and not with nothing.

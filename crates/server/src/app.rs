@@ -161,14 +161,14 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
             background.cancel();
             knowing.cancel();
             if store.can_be_reopened() {
-                tracing::warn!(reason, "the store is opened again: its disk can be written to again, and all that was acknowledged is in the log");
+                tracing::warn!(reason, "the store is opened again: it can't go on otherwise, and all that was acknowledged is on disk");
                 // Whoever waits for changes holds it too. What was not flushed is in the log.
                 let _ = store.shutdown().await;
                 let _ = tokio::time::timeout(FAILED_DRAIN, &mut serving).await;
                 drop(serving);
                 drop(app);
                 end(&mut backing_up).await;
-                release(store).await;
+                release(store, &settings.data_dir).await;
                 return Ok(Ended::Reopen(address));
             }
             tracing::error!(reason, "the store failed; the process exits, since what the failed write left behind is not known. Check the disk, then start again");
@@ -211,16 +211,20 @@ async fn end(backing_up: &mut Option<JoinHandle<()>>) {
 }
 
 /// Lets go of a store once nobody else holds it: only then is its directory free.
-async fn release(store: Arc<dyn Store>) {
-    let is_held = async {
+async fn release(store: Arc<dyn Store>, data_dir: &std::path::Path) {
+    let released = async {
+        let pause = || tokio::time::sleep(Duration::from_millis(10));
         while Arc::strong_count(&store) > 1 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            pause().await;
+        }
+        // Its threads are waited for; those of a cluster's node end a moment later.
+        let _ = tokio::task::spawn_blocking(|| drop(store)).await;
+        while matches!(kvstore_embedded::identify(data_dir), Err(kvstore_storage::OpenError::InUse(_))) {
+            pause().await;
         }
     };
     // Whoever holds it for longer has the opening fail, which says why.
-    let _ = tokio::time::timeout(RELEASE_MAX, is_held).await;
-    // Its threads are waited for.
-    let _ = tokio::task::spawn_blocking(|| drop(store)).await;
+    let _ = tokio::time::timeout(RELEASE_MAX, released).await;
 }
 
 /// Takes an address. Nobody can connect yet: a client that is refused goes elsewhere, and one that is let in would wait.

@@ -18,7 +18,11 @@ pub(crate) fn membership(settings: &Settings) -> anyhow::Result<Option<Membershi
         Box::pin(async move { clients.link(&url).await })
     });
     let (secret, secret_also) = (settings.cluster_secret.clone().unwrap_or_default(), settings.cluster_secret_also.clone());
-    Ok(Some(Membership { nodes, secret, secret_also, connect }))
+    let objection = settings.weak_secret();
+    if let Some(reason) = &objection {
+        tracing::warn!(reason, "the cluster's secret is short: no new cluster is formed with it, and a running one should change it");
+    }
+    Ok(Some(Membership { nodes, secret, secret_also, objection, connect }))
 }
 
 /// A client for each other node. Making one reads the certificates of all trusted authorities.

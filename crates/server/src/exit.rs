@@ -6,7 +6,7 @@
 pub(crate) enum Exit {
     /// It did what was asked; of a server: it was told to stop, and stopped in order.
     Ok = 0,
-    /// The key is absent (`get`, `delete`), the node says it is unhealthy (`health`), or there is a problem (`doctor`).
+    /// The key is absent (`get`, `delete`), the node says it is unhealthy (`health`), or there is a problem (`doctor`, `cluster status`).
     Absent = 1,
     /// Wrong usage or settings, or a request that the server refused.
     Error = 2,
@@ -55,7 +55,7 @@ pub(crate) const TRANSFER_HELP: &str = "Exit codes: 0 done; 2 wrong usage, entri
 7 the server can't be reached; 130 a signal cut it short.";
 
 /// The list for `kvstore cluster --help`.
-pub(crate) const CLUSTER_HELP: &str = "Exit codes: 0 done; 2 wrong usage, or the server refused; 3 the data directory can't be used; 4 the data \
+pub(crate) const CLUSTER_HELP: &str = "Exit codes: 0 done; 1 `status` finds no leader, or with --check any fault; 2 wrong usage, or the server refused; 3 the data directory can't be used; 4 the data \
 is damaged; 7 the server can't be reached.";
 
 /// The list for the help of the verbs that take settings and do not serve.

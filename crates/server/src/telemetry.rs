@@ -20,7 +20,7 @@ const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 /// Starts logging on stderr: text on a terminal, JSON otherwise.
 pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
     // They tell of each step that they take, with values that are stored, or paths of the machine that built them. A level can still name them.
-    let filter = EnvFilter::try_new(format!("refinery_core=warn,openraft=error,tokio_postgres=info,{level}"))
+    let filter = EnvFilter::try_new(format!("refinery_core=warn,openraft=off,tokio_postgres=info,{level}"))
         .with_context(|| format!("the log level {level:?} can't be read; use error, warn, info, debug or trace, or target=level pairs"))?;
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(LogWriter);
     if std::io::stderr().is_terminal() {

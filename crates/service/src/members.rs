@@ -11,7 +11,7 @@ impl Session<'_> {
     /// It can't be, or this node is not one of a cluster.
     pub async fn change_members(&self, change: MembershipChange) -> Result<(), ServiceError> {
         self.caller.check(Right::Admin)?;
-        tracing::info!(by = self.caller.name(), ?change, "the cluster's nodes are to change");
+        tracing::info!(by = self.caller.name(), %change, "the cluster's nodes are to change");
         Ok(self.store.change_members(change).await?)
     }
 }

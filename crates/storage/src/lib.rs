@@ -7,6 +7,7 @@ mod backing_store;
 mod backup;
 mod budget;
 mod clock;
+mod cluster;
 pub mod contract;
 mod error;
 pub mod limits;
@@ -16,6 +17,7 @@ mod position;
 mod private_dir;
 mod refusal;
 mod store;
+mod store_state;
 
 pub use allowance::{Allowance, ValueShare, hold_entry, hold_for_patch};
 pub use backing_store::{Agreement, BackingStore, Cover, FIRST_EPOCH, Fence, FenceNode, NodeId, Turn};
@@ -29,11 +31,11 @@ pub use backup::{
 };
 pub use budget::{Budget, Held, MemoryPlan, Reservation};
 pub use clock::{Clock, ManualClock, SystemClock};
+pub use cluster::{ClusterStatus, MemberRole, MemberStatus, MembershipChange};
 pub use error::{EngineError, OpenError, Shortage, StoreError};
 pub use metrics::describe_metrics;
 pub use position::Position;
 pub use private_dir::{create_private_dir, shut_out_others};
 pub use refusal::{Reason, Refusal, RefusalClass};
-pub use store::{
-    CacheStatus, Capabilities, ClusterStatus, MemberRole, MemberStatus, MembershipChange, NO_CHANGES, Status, Store, StoreState,
-};
+pub use store::{CacheStatus, Capabilities, NO_CHANGES, Status, Store};
+pub use store_state::StoreState;

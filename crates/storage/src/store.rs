@@ -8,7 +8,7 @@ use kvstore_types::{
     Revision, WriteBatch,
 };
 
-use crate::{backup::checkpoint::Checkpoint, budget::Held, error::StoreError};
+use crate::{ClusterStatus, MembershipChange, StoreState, backup::checkpoint::Checkpoint, budget::Held, error::StoreError};
 
 /// Where another system keeps the data, it tells of changes too.
 pub const NO_CHANGES: StoreError =
@@ -128,61 +128,6 @@ pub struct Capabilities {
     pub common_snapshot: bool,
 }
 
-/// Whether a store serves.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StoreState {
-    /// It reads and writes.
-    Ready,
-    /// It reads; puts are refused since the disk is nearly full.
-    DiskFull,
-    /// It reads; a write has been under way for so long that others are refused until it ends.
-    Stalled,
-    /// It reads what is sound; writes are refused since damage was found in the background.
-    Damaged,
-    /// It reads; what keeps the data takes no writes.
-    ReadOnly,
-    /// What keeps the data can't be reached; it may come back.
-    Unreachable,
-    /// It is shutting down.
-    Stopping,
-    /// A write failed; the process is about to exit.
-    Failed,
-}
-
-impl StoreState {
-    #[rustfmt::skip]
-    const ALL: [Self; 8] = [
-        Self::Ready, Self::DiskFull, Self::Stalled, Self::Damaged, Self::ReadOnly, Self::Unreachable, Self::Stopping, Self::Failed,
-    ];
-
-    /// Whether it reads. Whoever asks it for a write is told whether it takes that.
-    #[must_use]
-    pub const fn reads(self) -> bool {
-        matches!(self, Self::Ready | Self::DiskFull | Self::Stalled | Self::Damaged | Self::ReadOnly)
-    }
-
-    /// The state of this name.
-    #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|state| state.as_str() == name)
-    }
-
-    /// The state's name in answers and logs.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Ready => "ready",
-            Self::DiskFull => "disk_full",
-            Self::Stalled => "stalled",
-            Self::Damaged => "damaged",
-            Self::ReadOnly => "read_only",
-            Self::Unreachable => "unreachable",
-            Self::Stopping => "stopping",
-            Self::Failed => "failed",
-        }
-    }
-}
-
 /// The status of a store.
 #[derive(Debug, Clone)]
 pub struct Status {
@@ -202,89 +147,6 @@ pub struct Status {
     pub cache: Option<CacheStatus>,
     /// The nodes that hold the data together, where there are several.
     pub cluster: Option<ClusterStatus>,
-}
-
-/// A change of which nodes a cluster has.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum MembershipChange {
-    /// An empty node is taken in.
-    Add {
-        /// Where the others reach it.
-        url: String,
-        /// The node that goes by the same change.
-        replaces: Option<u64>,
-    },
-    /// A node goes.
-    Remove {
-        /// The node.
-        id: u64,
-    },
-}
-
-/// A node that was silent for longer is taken for gone. They ask each other every second.
-const CONTACT_MAX: Duration = Duration::from_secs(4);
-
-/// A cluster, as one of its nodes knows it.
-#[derive(Debug, Clone)]
-pub struct ClusterStatus {
-    /// The term of its leader; it grows with each election.
-    pub term: u64,
-    /// Its nodes; the one that tells comes first.
-    pub nodes: Vec<MemberStatus>,
-}
-
-impl ClusterStatus {
-    /// The node that orders the writes, if it and a majority were heard of just now.
-    #[must_use]
-    pub fn leader(&self) -> Option<&MemberStatus> {
-        let is_heard = |node: &&MemberStatus| node.last_contact.is_some_and(|last| last < CONTACT_MAX);
-        let heard = self.nodes.iter().filter(|node| node.role != MemberRole::Learner).filter(is_heard).count();
-        self.nodes.iter().find(|node| node.role == MemberRole::Leader).filter(is_heard).filter(|_| heard >= self.quorum())
-    }
-
-    /// How many nodes must agree.
-    #[must_use]
-    pub fn quorum(&self) -> usize {
-        self.nodes.iter().filter(|node| node.role != MemberRole::Learner).count() / 2 + 1
-    }
-}
-
-/// A node of a cluster.
-#[derive(Debug, Clone)]
-pub struct MemberStatus {
-    /// What tells it from all others.
-    pub id: u64,
-    /// Where the others reach it.
-    pub url: String,
-    /// What it does.
-    pub role: MemberRole,
-    /// Entries of the log that it has still to apply, as far as that is known.
-    pub lag: Option<u64>,
-    /// When it last answered; `None` of a node that never did since this one was started.
-    pub last_contact: Option<Duration>,
-}
-
-/// What a node of a cluster does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MemberRole {
-    /// It orders the writes.
-    Leader,
-    /// It has a voice.
-    Follower,
-    /// It is given the data, and has no voice yet.
-    Learner,
-}
-
-impl MemberRole {
-    /// The role's name in answers.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Leader => "leader",
-            Self::Follower => "follower",
-            Self::Learner => "learner",
-        }
-    }
 }
 
 /// The status of a cache.

@@ -56,6 +56,9 @@ struct Cluster {
     id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     term: Option<u64>,
+    /// How many more nodes may fail before writes stop. Left out where kvstore does not replicate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nodes_to_spare: Option<u32>,
     /// This node comes first.
     nodes: Vec<Node>,
 }
@@ -85,6 +88,7 @@ impl Cluster {
             role: is_alone.then_some("alone"),
             id: None,
             term: None,
+            nodes_to_spare: None,
             nodes,
         }
     }
@@ -93,18 +97,15 @@ impl Cluster {
     fn replicated(status: &ClusterStatus, health: &kvstore_service::Health) -> Self {
         let nodes = status.nodes.iter().enumerate().map(|(at, node)| {
             let is_own = at == 0;
-            let answers = node.last_contact.is_some_and(|last| last <= CONTACT_MAX);
-            let healthy = if is_own { health.can_serve() } else { answers };
-            let state = match (is_own, answers) {
-                (true, _) => health.status.state.as_str(),
-                (false, true) => "ready",
-                (false, false) => "silent",
-            };
+            let state = if is_own { Some(health.status.state) } else { node.state };
+            let healthy = if is_own { health.can_serve() } else { state.is_some_and(StoreState::reads) };
             Node {
                 role: Some(node.role.as_str()),
                 lag: node.lag,
                 last_contact_ms: node.last_contact.map(|last| u64::try_from(last.as_millis()).unwrap_or(u64::MAX)),
-                ..Node::new(format!("{}/kv-store/v1", node.url), healthy, state)
+                reachable: Some(node.is_reachable()),
+                problem: node.problem.clone(),
+                ..Node::new(format!("{}/kv-store/v1", node.url), healthy, state.map_or("silent", StoreState::as_str))
             }
         });
         let nodes: Vec<_> = nodes.collect();
@@ -124,13 +125,11 @@ impl Cluster {
             role: own.map(|own| own.role.as_str()),
             id: own.map(|own| format!("{:016x}", own.id)),
             term: Some(status.term),
+            nodes_to_spare: Some(count(status.nodes_to_spare())),
             nodes,
         }
     }
 }
-
-/// A node that has been silent for longer counts as gone.
-const CONTACT_MAX: Duration = Duration::from_secs(3);
 
 /// One node.
 #[derive(Serialize, ToSchema)]
@@ -148,11 +147,17 @@ struct Node {
     lag: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_contact_ms: Option<u64>,
+    /// Of a node that replicates: whether it answers this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reachable: Option<bool>,
+    /// What is wrong with it, and what to do. Left out where nothing is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
 }
 
 impl Node {
     const fn new(url: String, healthy: bool, state: &'static str) -> Self {
-        Self { url, healthy, state, role: None, lag: None, last_contact_ms: None }
+        Self { url, healthy, state, role: None, lag: None, last_contact_ms: None, reachable: None, problem: None }
     }
 }
 
@@ -287,6 +292,7 @@ fn example(healthy: bool) -> Health {
             role: Some("alone"),
             id: None,
             term: None,
+            nodes_to_spare: None,
             nodes: vec![Node::new(url.to_owned(), healthy, state)],
         },
         storage: Storage {

@@ -1,10 +1,10 @@
-//! `/cluster/members/`: which nodes hold the data together.
+//! `/cluster/members/` and `/cluster/leader/`: which nodes hold the data together, and which of them leads.
 
 use axum::extract::Request;
 use http::StatusCode;
 use kvstore_service::{MembershipChange, Right, StoreError};
 use kvstore_types::json_fault;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use utoipa::ToSchema;
 
 use crate::{
@@ -24,6 +24,13 @@ use crate::{
 #[derive(Serialize, ToSchema)]
 struct Members {
     members: Vec<ClusterMember>,
+    /// Whether the answering node reaches a leader and a majority.
+    has_leader: bool,
+    /// How many more nodes may fail before writes stop.
+    nodes_to_spare: usize,
+    /// What is wrong with the cluster as a whole. Left out where nothing is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<&'static str>,
 }
 
 /// A node of a cluster.
@@ -41,18 +48,31 @@ struct ClusterMember {
     lag: Option<u64>,
     /// How long ago it answered; null of one that never did.
     last_contact_ms: Option<u64>,
+    /// Whether it answers the node that was asked.
+    reachable: bool,
+    /// What is wrong with it, and what to do. Left out where nothing is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
 }
 
 /// A node to take in.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewMember {
-    /// Where the other nodes reach it. It must be empty, and started with the same `KVSTORE_CLUSTER_SECRET`.
+    /// Where the other nodes reach it. It must be empty, and started with the same `KVSTORE_CLUSTER_SECRET`; of a member it is the new address.
     #[schema(example = "http://n4:8000")]
     url: String,
     /// The id of a node that is lost, in whose place it comes.
     #[schema(example = "5ed9ed7b57ffa1c8")]
     replaces: Option<String>,
+}
+
+/// The node that is to lead.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewLeader {
+    #[schema(example = "5ed9ed7b57ffa1c8")]
+    id: String,
 }
 
 /// The nodes of the cluster
@@ -62,8 +82,8 @@ pub(crate) struct NewMember {
     tag = "operation",
     responses((status = 200, description = "All nodes; the one that answers comes first", body = Members, examples(
         ("members" = (summary = "A node of a cluster", value = json!({ "members": [
-            { "id": "5ed9ed7b57ffa1c8", "url": "http://n1:8000", "role": "leader", "lag": 0, "last_contact_ms": 0 },
-        ] }))),
+            { "id": "5ed9ed7b57ffa1c8", "url": "http://n1:8000", "role": "leader", "lag": 0, "last_contact_ms": 0, "reachable": true },
+        ], "has_leader": true, "nodes_to_spare": 0 }))),
     ))),
 )]
 pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
@@ -72,20 +92,24 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
     let status = api.service.health().await.status;
     let cluster =
         status.cluster.ok_or(StoreError::NotSupported("this node is not one of a cluster")).map_err(kvstore_service::ServiceError::from)?;
+    let (has_leader, nodes_to_spare, problem) = (cluster.leader().is_some(), cluster.nodes_to_spare(), cluster.problem());
     let members = cluster.nodes.into_iter().map(|node| ClusterMember {
+        reachable: node.is_reachable(),
+        problem: node.problem,
         id: format!("{:016x}", node.id),
         url: node.url,
         role: node.role.as_str(),
         lag: node.lag,
         last_contact_ms: node.last_contact.map(|last| u64::try_from(last.as_millis()).unwrap_or(u64::MAX)),
     });
-    let document = Members { members: members.collect() };
+    let document = Members { members: members.collect(), has_leader, nodes_to_spare, problem };
     Ok(headers::plain(StatusCode::OK, "application/json", serde_json::to_vec(&document).unwrap_or_default()))
 }
 
 /// Take a node into the cluster
 ///
-/// Answers once the node has caught up and has a voice, which takes as long as copying the data does.
+/// Answers once the node has caught up and has a voice, which takes as long as copying the data does. A change that would need a majority which
+/// does not answer is refused.
 #[utoipa::path(
     post,
     path = "/kv-store/v1/cluster/members/",
@@ -96,19 +120,7 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
     responses((status = 204, description = "It is a part of the cluster")),
 )]
 pub(crate) async fn add_member(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let (parts, body) = request.into_parts();
-    Query::parse(parts.uri.query(), &[])?;
-    expect_json(&parts.headers)?;
-    let limit = Limit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
-    let received = body::receive(api, &parts.headers, body, limit).await?;
-    let text = json::text(&received.bytes)?;
-    json::check_syntax(text)?;
-    let fault = |pointer: &str, detail: String| {
-        let mut faults = Faults::default();
-        faults.push(pointer, detail);
-        Problem::with_faults(Kind::BadItems, faults)
-    };
-    let NewMember { url, replaces } = serde_json::from_str(text).map_err(|error| fault("", json_fault(&error)))?;
+    let NewMember { url, replaces } = receive(api, request).await?;
     let replaces = replaces.map(|id| parse_id(&id).ok_or_else(|| fault("/replaces", NO_ID.to_owned()))).transpose()?;
     api.service.change_members(MembershipChange::Add { url: address(&url, api.options.scheme()), replaces }).await?;
     Ok(headers::no_content())
@@ -130,6 +142,40 @@ pub(crate) async fn remove_member(api: &Api<'_>, request: Request) -> Result<Res
     let id = parse_id(id).ok_or_else(|| Problem::new(Kind::MembersUnfit, format!("The path names no node: {NO_ID}.")))?;
     api.service.change_members(MembershipChange::Remove { id }).await?;
     Ok(headers::no_content())
+}
+
+/// Hand the lead to a node
+///
+/// Answers once that node is elected. It must have a voice, answer, have caught up, and be as able to write as the present leader.
+#[utoipa::path(
+    post,
+    path = "/kv-store/v1/cluster/leader/",
+    tag = "operation",
+    request_body(content = NewLeader, examples(("chosen" = (summary = "A follower", value = json!({ "id": "5ed9ed7b57ffa1c8" }))))),
+    responses((status = 204, description = "It leads")),
+)]
+pub(crate) async fn move_lead(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+    let NewLeader { id } = receive(api, request).await?;
+    let id = parse_id(&id).ok_or_else(|| fault("/id", NO_ID.to_owned()))?;
+    api.service.change_members(MembershipChange::Lead { id }).await?;
+    Ok(headers::no_content())
+}
+
+async fn receive<T: DeserializeOwned>(api: &Api<'_>, request: Request) -> Result<T, Problem> {
+    let (parts, body) = request.into_parts();
+    Query::parse(parts.uri.query(), &[])?;
+    expect_json(&parts.headers)?;
+    let limit = Limit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
+    let received = body::receive(api, &parts.headers, body, limit).await?;
+    let text = json::text(&received.bytes)?;
+    json::check_syntax(text)?;
+    serde_json::from_str(text).map_err(|error| fault("", json_fault(&error)))
+}
+
+fn fault(pointer: &str, detail: String) -> Problem {
+    let mut faults = Faults::default();
+    faults.push(pointer, detail);
+    Problem::with_faults(Kind::BadItems, faults)
 }
 
 const NO_ID: &str = "an id has 16 hexadecimal digits, as GET /kv-store/v1/cluster/members/ tells it";

@@ -66,7 +66,7 @@ pub(crate) async fn readyz(api: &Api<'_>, _: Request) -> Result<Response, Proble
         (status = 200, description = "It does", body = String, content_type = "text/plain", examples(
             ("leader" = (summary = "It does", value = json!("leader\n"))),
         )),
-        (status = 503, description = "Another node does, or none now; the text is what this one does", body = String, content_type = "text/plain", examples(
+        (status = 503, description = "Another node does, or none has a majority now; the text is this one's role", body = String, content_type = "text/plain", examples(
             ("follower" = (summary = "Another node does", value = json!("follower\n"))),
         )),
     ),
@@ -74,7 +74,12 @@ pub(crate) async fn readyz(api: &Api<'_>, _: Request) -> Result<Response, Proble
 pub(crate) async fn leads(api: &Api<'_>, _: Request) -> Result<Response, Problem> {
     let status = api.service.health().await.status;
     // A node that is to be in a cluster, and is not yet, orders nothing.
-    let role = status.cluster.map_or(MemberRole::Leader, |cluster| cluster.nodes.first().map_or(MemberRole::Learner, |own| own.role));
-    let code = if role == MemberRole::Leader { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let cluster = status.cluster.as_ref();
+    let role = cluster.map_or(MemberRole::Leader, |cluster| cluster.nodes.first().map_or(MemberRole::Learner, |own| own.role));
+    let code = if role == MemberRole::Leader && cluster.is_none_or(|cluster| cluster.leader().is_some()) {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
     Ok(headers::plain(code, "text/plain; charset=utf-8", format!("{}\n", role.as_str())))
 }

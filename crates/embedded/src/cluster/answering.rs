@@ -6,25 +6,31 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_storage::Reservation;
 use kvstore_types::DecodeError;
-use tokio::time::Instant;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use tokio::time::{Instant, timeout};
 
 use super::{
     batch_codec::{Answer, decode_batch, decode_restore, encode_answer},
-    leader::Leader,
+    codec::take_log_id,
     link::Answers,
     member::{Member, from_writer},
     messages::{
-        self, APPEND, CHANGE_MEMBERS, FAILED, PRE_VOTE, READ_INDEX, RESTORE, SNAPSHOT_END, SNAPSHOT_OFFER, SNAPSHOT_PIECE, TRANSFER, VOTE,
-        WHO, WRITE,
+        self, APPEND, CHANGE_MEMBERS, FAILED, HOLDS_ENTRY, LEAD, PRE_VOTE, READ_INDEX, RESTORE, SNAPSHOT_END, SNAPSHOT_OFFER,
+        SNAPSHOT_PIECE, TRANSFER, VOTE, WHO, WRITE,
     },
+    raft_types::{LogId, Types, Vote},
     read_barrier::encode_read_index,
     replica::Replica,
 };
-use crate::{engine::WriteAvailability, writer::Writer};
+use crate::{engine::WriteAvailability, mutant};
 
 /// How long another node's write waits for memory. Then it is taken all the same: that node has waited with it, and holds it too.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
 const ROOM_PAUSE: Duration = Duration::from_millis(5);
+/// How long Raft's messages wait for the checks of a start.
+const VETTING_MAX: Duration = Duration::from_secs(3);
+/// How long a heartbeat waits for Raft's own answer.
+const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(20);
 
 #[async_trait]
 impl<E: Replica> Answers for Member<E> {
@@ -51,19 +57,28 @@ impl<E: Replica> Answers for Member<E> {
 
 impl<E: Replica> Member<E> {
     async fn try_answer(&self, kind: u8, body: Bytes) -> Result<Bytes, String> {
+        if messages::is_of_raft(kind) {
+            self.check_participation().await?;
+        }
         match kind {
             APPEND => {
                 let request = messages::decode_append(&body).map_err(garbled)?;
-                let answer = self.intake.append(request).await?;
+                self.check_entries(&request)?;
+                let (vote, previous, is_heartbeat) = (request.vote, request.prev_log_id, request.entries.is_empty());
+                let answer = tokio::select! {
+                    biased;
+                    answer = self.intake.append(request) => answer?,
+                    () = self.heartbeat_holds(vote, previous), if is_heartbeat => AppendEntriesResponse::Success,
+                };
                 let is_short_of_room = matches!(self.engine.room(), WriteAvailability::Low(_) | WriteAvailability::Full(_));
                 Ok(messages::encode_appended(&answer, is_short_of_room))
             }
             VOTE => {
-                let request = messages::decode_vote(&body).map_err(garbled)?;
+                let request = self.decode_candidate(&body)?;
                 Ok(messages::encode_voted(&self.raft.vote(request).await.map_err(failed)?))
             }
             PRE_VOTE => {
-                let request = messages::decode_vote(&body).map_err(garbled)?;
+                let request = self.decode_candidate(&body)?;
                 Ok(messages::encode_voted(&self.raft.pre_vote(request).await.map_err(failed)?))
             }
             TRANSFER => {
@@ -100,18 +115,54 @@ impl<E: Replica> Member<E> {
                 };
                 Ok(encode_answer(&answer, self.engine.applied().number))
             }
-            CHANGE_MEMBERS => {
+            CHANGE_MEMBERS | LEAD => {
                 let change = super::membership::decode_change(&body).map_err(garbled)?;
                 self.change_members_here(&change).await.map(|()| Bytes::new())
             }
-            WHO => Ok(self.introduction().await.encode()),
+            HOLDS_ENTRY => self.answer_holds_entry(&body).await.map_err(garbled),
+            WHO => {
+                // The first version sends no body.
+                self.check_reversion(take_log_id(&mut &body[..]).ok().flatten()).await;
+                Ok(self.introduction().await.encode())
+            }
             other => Err(format!("this version knows no call of the kind {other}")),
         }
     }
 
-    fn own_writer(&self) -> Option<Arc<Writer<E>>> {
-        let leads = matches!(*self.leader.borrow(), Leader::Here(_));
-        self.writer.borrow().clone().filter(|_| leads)
+    /// Refuses Raft's messages where this node's word must not count (`divergence.rs`).
+    async fn check_participation(&self) -> Result<(), String> {
+        timeout(VETTING_MAX, self.vetted.cancelled()).await.map_err(|_| "the node is starting")?;
+        if self.exclusion.has_unsound_data() { Err("the node is excluded".into()) } else { Ok(()) }
+    }
+
+    /// Refuses entries that would replace committed ones. Terms never fall along a log, so a sound leader sends none.
+    fn check_entries(&self, request: &AppendEntriesRequest<Types>) -> Result<(), String> {
+        let Some(committed) = self.committed().filter(|_| !mutant::is("takes-back-a-reverted-log")) else { return Ok(()) };
+        let mut ids = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
+        let conflicts = ids.any(|id| id.index <= committed.index && id.leader_id > committed.leader_id);
+        if conflicts { Err("the entries conflict with committed ones".into()) } else { Ok(()) }
+    }
+
+    /// Refuses a candidate that lacks committed entries, whatever its last term.
+    fn decode_candidate(&self, body: &[u8]) -> Result<VoteRequest<Types>, String> {
+        let (request, committed) = (messages::decode_vote(body).map_err(garbled)?, self.committed());
+        let is_reverted = request.last_log_id > committed && request.last_log_id.map(|id| id.index) < committed.map(|id| id.index);
+        if is_reverted && !mutant::is("takes-back-a-reverted-log") {
+            Err("the candidate lacks committed entries".into())
+        } else {
+            Ok(request)
+        }
+    }
+
+    /// Resolves where a heartbeat can be acknowledged before Raft does so, which waits for all entries that are being synced. With a slow disk
+    /// in its majority a leader would lose its lease. The vote is read in Raft's own task, after the heartbeat has come.
+    async fn heartbeat_holds(&self, vote: Vote, previous: Option<LogId>) {
+        tokio::time::sleep(HEARTBEAT_WAIT_MAX).await;
+        let flushed = self.raft.watch_log_progress().get();
+        let is_flushed = flushed.is_some_and(|flushed| flushed.vote == vote && flushed.last_log_id >= previous);
+        if !(is_flushed && self.raft.with_raft_state(move |state| *state.vote_ref() == vote).await.unwrap_or(false)) {
+            std::future::pending().await
+        }
     }
 }
 

@@ -6,13 +6,13 @@ use kvstore_storage::OpenError;
 use openraft::BasicNode;
 
 use super::{
-    codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, encode_stored_membership},
+    codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_stored_membership, encode_stored_membership},
     raft_log::{RaftLog, is_purged},
     raft_types::{Membership, StoredMembership},
     replica::Replica,
     state_machine::StateMachine,
 };
-use crate::log::wal::RecordId;
+use crate::{limits::RESTORED_REVISIONS_SKIPPED, log::wal::RecordId, mutant};
 
 /// The number by which nodes know each other: the first half of what tells their data from all others.
 pub(crate) fn node_id(identity: &str) -> Result<u64, OpenError> {
@@ -52,7 +52,7 @@ pub(crate) fn catch_up(replica: &dyn Replica, log: &RaftLog, state: &StateMachin
             if !is_purged(&error) {
                 return other(error.to_string());
             }
-            let advice = if state.is_alone() { HOLE_IN_THE_ONLY_NODE } else { HOLE_IN_A_MEMBER };
+            let advice = if state.membership().voter_ids().count() == 1 { HOLE_IN_THE_ONLY_NODE } else { HOLE_IN_A_MEMBER };
             OpenError::Incomplete(format!("this node's tables are older than its log, so a part of the data is missing: {error}. {advice}"))
         })?;
         piece.retain(|entry| entry.log_id.index < end);
@@ -63,14 +63,35 @@ pub(crate) fn catch_up(replica: &dyn Replica, log: &RaftLog, state: &StateMachin
     }
 }
 
-/// Gives such a node a cluster of its own, and sets the log aside.
+/// The URL of a node by its own tables. After a `recover` that failed they name it by another id.
+pub(crate) fn own_url(state: &StateMachine, id: u64) -> Option<String> {
+    let members = state.membership();
+    let own = members.nodes().find(|(member, _)| **member == id || members.log_id().is_none());
+    own.map(|(_, node)| node.addr.clone())
+}
+
+/// Whether the tables are those of a `recover` that did not get to give the node its new id.
+pub(crate) fn is_half_recovered(replica: &dyn Replica, id: u64) -> bool {
+    let members = replica.meta(MEMBERSHIP_NAME).ok().flatten().and_then(|bytes| decode_stored_membership(&bytes).ok());
+    members.is_some_and(|members| members.log_id().is_none() && members.get_node(&id).is_none())
+}
+
+/// Gives such a node a cluster of its own, and sets the log aside once the tables need it no more. After a failure it can be done again.
 pub(crate) fn settle_alone(replica: &dyn Replica, meta: ClusterMeta, root: &Path) -> Result<(), OpenError> {
     let other = |error: String| OpenError::Other(error);
     let RecordId { number, run } = replica.applied();
     let mut record = replica.unchanged();
     record.meta.extend(meta);
+    // The lost nodes may have given later revisions, which clients still hold.
+    if !mutant::is("recovers-without-a-skip") {
+        record.position.revision.0 = record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
+    }
     replica.apply_next(RecordId { number: number + 1, run }, &record).map_err(|error| other(error.to_string()))?;
     replica.flush().map_err(|error| other(error.to_string()))?;
+    // A flush takes a full disk for success.
+    if replica.persisted().map_err(|error| other(error.to_string()))?.number <= number {
+        return Err(OpenError::Full("the tables could not be written; make room, and run `kvstore cluster recover` again".into()));
+    }
     let aside = root.join("damaged");
     fs::create_dir_all(&aside).map_err(|error| other(error.to_string()))?;
     let name = format!("raft-{:016x}", getrandom::u64().map_err(|error| other(error.to_string()))?);

@@ -6,29 +6,20 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use openraft::{BasicNode, ChangeMembers, async_runtime::WatchReceiver as _};
+use kvstore_storage::MembershipChange;
+use openraft::{BasicNode, ChangeMembers};
 
-use super::{introduction::Introduction, leader::Leader, member::Member, messages::VERSION, replica::Replica};
+use super::{introduction::Introduction, member::Member, replica::Replica};
+use crate::data_dir::set_aside::{self, Predecessor};
 
 const ASK_EVERY: Duration = Duration::from_millis(300);
+const REJOIN_EVERY: Duration = Duration::from_secs(1);
 
 impl<E: Replica> Member<E> {
-    /// What this node says of itself.
-    pub(super) async fn introduction(&self) -> Introduction {
-        // One that can't tell is not empty.
-        let is_member = self.raft.is_initialized().await.unwrap_or(true);
-        let cluster = self.log.feed.end().store;
-        let members: Vec<_> = self.raft.server_metrics().borrow_watched().membership_config.nodes().map(|(id, _)| *id).collect();
-        let time = self.writer.borrow().as_ref().map(|writer| writer.time.now());
-        let (applied, nodes) = (self.engine.applied().number, self.nodes.clone());
-        let dial_errors = members.iter().filter_map(|id| Some((*id, self.peers.dial_error(*id)?))).collect();
-        Introduction { id: self.id, is_member, applied, nodes, time, cluster, members, version: VERSION, dial_errors }
-    }
-
-    /// Waits until this node is a part of a cluster, and makes one where that falls to it.
-    pub(super) async fn form(self: Arc<Self>) {
+    /// Waits until this node is a part of a cluster, and makes one where that falls to it. `objection` forbids the latter.
+    pub(super) async fn form(self: Arc<Self>, objection: Option<String>) {
         while !self.raft.is_initialized().await.unwrap_or(true) {
-            match self.meet_at_once().await {
+            match self.meet_at_once().await.and_then(|all| objection.clone().map_or(Ok(all), Err)) {
                 Ok(all) if all.keys().next() == Some(&self.id) => {
                     tracing::info!(nodes = ?self.nodes, "all nodes are there and empty: this one makes the cluster");
                     if let Err(error) = self.raft.initialize(all).await {
@@ -37,7 +28,7 @@ impl<E: Replica> Member<E> {
                 }
                 Ok(_) => {}
                 Err(reason) => {
-                    let before = self.contacts.awaited.lock().replace(reason.clone());
+                    let before = self.awaited.lock().replace(reason.clone());
                     if before.as_ref() != Some(&reason) {
                         tracing::info!(reason, "waiting for the other nodes, to make a cluster with them");
                     }
@@ -48,7 +39,7 @@ impl<E: Replica> Member<E> {
                 () = self.stopping.cancelled() => return,
             }
         }
-        *self.contacts.awaited.lock() = None;
+        *self.awaited.lock() = None;
     }
 
     /// Takes in the other nodes that this one was given, where a cluster begins with it alone. They get a voice by one change, so that there are
@@ -56,16 +47,12 @@ impl<E: Replica> Member<E> {
     pub(super) async fn grow(self: Arc<Self>) {
         let mut told = String::new();
         while self.nodes.len() > 1 {
-            let voters: Vec<u64> = {
-                let metrics = self.raft.server_metrics();
-                metrics.borrow_watched().membership_config.voter_ids().collect()
-            };
+            let voters: Vec<u64> = self.membership().voter_ids().collect();
             // There are none before a cluster is made, and for a moment after each start.
             if !voters.is_empty() && voters != [self.id] {
                 return;
             }
-            let leads = matches!(*self.leader.borrow(), Leader::Here(_));
-            if leads {
+            if self.own_writer().is_some() {
                 match self.meet().await {
                     Ok(all) => match self.take_in(all).await {
                         Ok(()) => tracing::info!(nodes = ?self.nodes, "the other nodes are a part of the cluster"),
@@ -85,13 +72,33 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    async fn take_in(&self, all: BTreeMap<u64, BasicNode>) -> Result<(), String> {
-        let voters = ChangeMembers::AddVoterIds(all.keys().copied().collect());
-        for (id, node) in all.into_iter().filter(|(id, _)| *id != self.id) {
-            // One that is gone for good, or came back as another, does not hold up the rest for ever.
-            self.teach(id, &node.addr).await?;
+    async fn take_in(&self, mut all: BTreeMap<u64, BasicNode>) -> Result<(), String> {
+        all.remove(&self.id);
+        // One copy at a time; and the first node must still keep up once the last has its data.
+        for (id, node) in all.iter().chain(&all) {
+            self.teach(*id, &node.addr).await?;
         }
-        self.change_voters(voters).await
+        self.change_voters(ChangeMembers::AddVoterIds(all.keys().copied().collect()), |voters| voters.extend(all.keys())).await
+    }
+
+    /// Has this empty node replace the one whose data was set aside in its directory.
+    pub(super) async fn rejoin(self: Arc<Self>, Predecessor { id, url }: Predecessor) {
+        let (change, mut logged) = (MembershipChange::Add { url, replaces: Some(id) }, String::new());
+        *self.awaited.lock() = Some(format!("its data was set aside, and it joins in place of node {id:016x}"));
+        while !self.membership().voter_ids().any(|voter| voter == self.id) {
+            for url in &self.nodes {
+                let Some(leader) = self.peers.identify(url).await.ok().filter(|node| node.time.is_some()) else { continue };
+                if let Some(Err(error)) = self.forward_change(leader.id, url, &change).await
+                    && error.to_string() != logged
+                {
+                    logged = error.to_string();
+                    tracing::warn!(%error, "this node could not join in place of its former self; it is tried again");
+                }
+            }
+            tokio::time::sleep(REJOIN_EVERY).await;
+        }
+        // A file that stays costs the next start one look.
+        let _ = tokio::task::block_in_place(|| set_aside::finish(&self.root));
     }
 
     /// The same as [`Self::meet`], of nodes that were all there and empty at one moment: what the first of them answered may be long over when the
@@ -107,7 +114,7 @@ impl<E: Replica> Member<E> {
         for url in &self.nodes {
             let who = self.peers.identify(url).await?;
             if who.is_member && who.id != self.id && !self.knows(who.id) {
-                return Err(format!("{url} is a part of a cluster, and takes this node in by itself or by `kvstore cluster add`"));
+                return Err(format!("{url} is a part of a cluster: {}", way_in(&who)));
             }
             if who.nodes != self.nodes {
                 return Err(format!("{url} was given other nodes: {}", who.nodes.join(", ")));
@@ -117,5 +124,19 @@ impl<E: Replica> Member<E> {
             }
         }
         if all.contains_key(&self.id) { Ok(all) } else { Err("none of the nodes that were named is this one".into()) }
+    }
+}
+
+/// The command by which an empty node joins the cluster of this one.
+fn way_in(member: &Introduction) -> String {
+    match member.peers().find(|peer| !peer.is_reachable) {
+        Some(lost) => format!(
+            "if this node comes in place of the one at {}, which does not answer, run `kvstore cluster replace {:016x} URL` there, with this node's URL",
+            lost.url, lost.id
+        ),
+        None if member.members.len() == 1 => {
+            "it takes this node in once all listed nodes are there, or by `kvstore cluster add URL`".to_owned()
+        }
+        None => "to make that larger, run `kvstore cluster add URL` there, with this node's URL".to_owned(),
     }
 }

@@ -76,10 +76,11 @@ pub(crate) async fn call(stream: &mut BoxStream, own: u64, secrets: &Secrets) ->
         stream.read_exact(&mut proof).await?;
         let said = [ours, theirs].concat();
         let mut known = std::iter::once(&secrets.own).chain(&secrets.also);
-        let secret = known.find(|secret| proof.ct_eq(&secret.proof("answers", &said)).into()).ok_or_else(|| other_secret(id))?;
-        stream.write_all(&secret.proof("calls", &said)).await?;
+        let secret = known.find(|secret| proof.ct_eq(&secret.proof("answers", &said)).into());
+        // Zeros prove nothing, and let the answerer tell another secret from a caller that gave up.
+        stream.write_all(&secret.map_or([0; 32], |secret| secret.proof("calls", &said))).await?;
         stream.flush().await?;
-        Ok(id)
+        secret.map(|_| id).ok_or_else(|| other_secret(id))
     };
     timeout(TIME_MAX, greet).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
@@ -96,9 +97,8 @@ pub(crate) async fn answer(stream: &mut BoxStream, own: u64, secrets: &Secrets) 
         stream.write_all(&ours).await?;
         stream.write_all(&secret.proof("answers", &said)).await?;
         stream.flush().await?;
-        // One that has another secret sees it first, and hangs up.
-        let proven = stream.read_exact(&mut proof).await.is_ok() && bool::from(proof.ct_eq(&secret.proof("calls", &said)));
-        if !proven {
+        stream.read_exact(&mut proof).await?;
+        if !bool::from(proof.ct_eq(&secret.proof("calls", &said))) {
             return Err(other_secret(id));
         }
         Ok(id)

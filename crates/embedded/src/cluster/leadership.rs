@@ -9,7 +9,7 @@ use openraft::{ServerState, async_runtime::WatchReceiver as _};
 use tokio::task::JoinHandle;
 
 use super::{leader::Leader, member::Member, replica::Replica};
-use crate::{clock_discipline::Counted, mutant, writer::Writer};
+use crate::{mutant, writer::Writer};
 
 /// A leadership that could not begin is tried again after so long.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -40,6 +40,7 @@ impl<E: Replica> Member<E> {
                 let is_new = *known != leader;
                 if is_new {
                     tracing::info!(%leader, "the cluster's leader");
+                    metrics::counter!("kvstore_cluster_leader_changes_total").increment((leader != Leader::None).into());
                     *known = leader;
                 }
                 is_new
@@ -57,12 +58,17 @@ impl<E: Replica> Member<E> {
         let mut ending: Option<JoinHandle<()>> = None;
         loop {
             let term = tokio::select! {
+                biased;
+                () = self.stopping.cancelled() => return,
                 leads = leader.wait_for(|leader| matches!(leader, Leader::Here(_))) => match leads.as_deref() {
                     Ok(Leader::Here(term)) => *term,
                     _ => return,
                 },
-                () = self.stopping.cancelled() => return,
             };
+            if self.impediment().is_some() {
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
             let is_caught_up = async { self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term) };
             if !mutant::is("leads-before-it-caught-up") && !is_caught_up.await {
                 tokio::time::sleep(PAUSE).await;
@@ -74,7 +80,7 @@ impl<E: Replica> Member<E> {
             }
             self.log.lead(term);
             let (engine, clock) = (Arc::clone(&self.engine), Arc::clone(&self.clock));
-            let counted = if self.contacts.has_heard_the_time() { Counted::StoreTime } else { Counted::Nothing };
+            let counted = self.agree_on_time().await;
             let started = tokio::task::spawn_blocking(move || Writer::start(&engine, clock, counted, reclaim_every)).await;
             let writer = match started {
                 Ok(Ok(writer)) => Arc::new(writer),
@@ -94,33 +100,6 @@ impl<E: Replica> Member<E> {
             self.writer.send_replace(None);
             // Those who use it still hold it; the last of them ends its threads, off the async workers.
             ending = Some(tokio::spawn(end(writer)));
-        }
-    }
-}
-
-/// How long a stopping leader waits for another one.
-const HAND_OVER_MAX: Duration = Duration::from_millis(500);
-
-impl<E: Replica> Member<E> {
-    /// Has the node lead whose log goes furthest, if this one does.
-    pub(super) async fn hand_over(&self) {
-        let mut metrics = self.raft.metrics();
-        let furthest = {
-            let now = metrics.borrow_watched();
-            let matched = now.replication.iter().flatten().filter(|(id, _)| **id != self.id);
-            let voters: Vec<u64> = now.membership_config.voter_ids().collect();
-            matched.filter(|(id, _)| voters.contains(id)).max_by_key(|(_, matched)| **matched).map(|(id, _)| *id)
-        };
-        let Some(next) = furthest.filter(|_| self.raft.is_leader()) else { return };
-        let handed_over = async {
-            self.raft.trigger().transfer_leader(next).await.ok()?;
-            while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == self.id) {
-                metrics.changed().await.ok()?;
-            }
-            Some(())
-        };
-        if !matches!(tokio::time::timeout(HAND_OVER_MAX, handed_over).await, Ok(Some(()))) {
-            tracing::info!("no other node has taken over the lead yet: the cluster elects one");
         }
     }
 }

@@ -1,13 +1,21 @@
 //! `Member`: a node of a cluster. It applies what the nodes have agreed on, has the leader order its clients' writes, and orders those of all
 //! while it leads itself.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kvstore_storage::{Budget, Clock, Reason, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 use openraft::{Instant as _, async_runtime::WatchReceiver as _};
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -16,13 +24,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     batch_codec::{Answer, Sent, decode_answer, encode_batch, encode_restore},
+    contacts::Contacts,
+    exclusion::Exclusion,
     intake::Intake,
-    introduction::Contacts,
     leader::Leader,
     link::CallError,
+    log_ends::LogEnds,
     messages::{FAILED, RESTORE, WRITE},
     peers::{Peers, Purpose},
     quorum_log::QuorumLog,
+    readiness::Readiness,
     replica::Replica,
     snapshot::Snapshots,
     state_machine::{Raft, StateMachine},
@@ -47,6 +58,21 @@ pub(crate) struct Member<E: Replica> {
     pub(super) snapshots: Snapshots,
     pub(super) intake: Intake,
     pub(super) contacts: Contacts,
+    pub(super) exclusion: Exclusion,
+    pub(super) log_ends: LogEnds,
+    pub(super) readiness: Readiness,
+    /// Its data directory.
+    pub(super) root: PathBuf,
+    /// What keeps the first formation of the cluster.
+    pub(super) awaited: Mutex<Option<String>>,
+    /// How far the clock of this machine is ahead of the cluster's time, in microseconds, once that is known.
+    pub(super) clock_ahead: Mutex<Option<i64>>,
+    /// Held while this node changes the voters.
+    pub(super) changing_voters: tokio::sync::Mutex<()>,
+    /// Set once the first round of polls is checked (`divergence.rs`).
+    pub(super) vetted: CancellationToken,
+    /// It has ended its work in order to be opened again.
+    pub(super) is_reopening: AtomicBool,
     /// It counts the time of the cluster: that of its leader.
     pub(super) clock: Arc<dyn Clock>,
     /// Memory for what is in flight.
@@ -109,8 +135,20 @@ impl<E: Replica> Member<E> {
 
     /// Keeps the disks of the others from running full, as the writer does with this node's.
     fn check_room_of_majority(&self) -> Result<(), StoreError> {
-        let voters = || self.raft.server_metrics().borrow_watched().membership_config.voter_ids().collect();
+        let voters = || self.membership().voter_ids().collect();
         Ok(self.log.raft_log.followers().check_room(voters)?)
+    }
+
+    /// Ends this node's work, for a store that is opened again in the same process.
+    pub(super) fn reopen(&self, reason: String) {
+        self.is_reopening.store(true, Ordering::Release);
+        self.state.fail(reason);
+    }
+
+    /// This node's writer, while it leads and may serve.
+    pub(super) fn own_writer(&self) -> Option<Arc<Writer<E>>> {
+        let writer = self.writer.borrow().clone()?;
+        (self.leads() && !self.exclusion.keeps_out() && !self.state.is_in_doubt()).then_some(writer)
     }
 
     /// The committer can't tell a missing majority from a slow disk: corrects its reason where no majority has answered lately.
@@ -129,11 +167,8 @@ impl<E: Replica> Member<E> {
         let (mut leader, mut writer) = (self.leader.subscribe(), self.writer.subscribe());
         let mut uncertain = None;
         loop {
-            if self.stopping.is_cancelled() {
-                return Err(uncertain.unwrap_or(Reason::ShuttingDown.into()));
-            }
-            if self.is_removed() {
-                return Err(uncertain.unwrap_or_else(|| Reason::NodeRemoved.into()));
+            if let Some(reason) = self.impediment() {
+                return Err(uncertain.unwrap_or_else(|| reason.into()));
             }
             let at = leader.borrow_and_update().clone();
             let own = writer.borrow_and_update().clone();
@@ -145,12 +180,12 @@ impl<E: Replica> Member<E> {
             match answer {
                 Answer::Done(Err(error @ StoreError::Unknown(_))) if request.is_repeatable => uncertain = Some(error),
                 // That a repeat was not applied says nothing of the first try.
-                Answer::Done(Err(error)) if error.is_retryable() => return Err(uncertain.unwrap_or(error)),
+                Answer::Done(Err(error)) => return Err(uncertain.unwrap_or(error)),
                 Answer::Done(done) => return done,
                 Answer::NotLeading => {}
             }
             if Instant::now() >= deadline {
-                return Err(uncertain.unwrap_or_else(|| self.leader.borrow().refusal()));
+                return Err(uncertain.unwrap_or_else(|| self.refusal()));
             }
             tokio::select! {
                 _ = leader.changed() => {}

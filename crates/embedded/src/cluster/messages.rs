@@ -35,7 +35,7 @@ macro_rules! messages {
     };
 }
 
-// An answer has the kind of its call, or `FAILED`.
+// An answer has the kind of its call, or `FAILED`. Raft's own kinds come before `WRITE`.
 messages! {
     FAILED          1 since 1
     APPEND          2 since 1
@@ -50,6 +50,13 @@ messages! {
     READ_INDEX     18 since 1
     WHO            19 since 1
     CHANGE_MEMBERS 20 since 1
+    LEAD           21 since 2
+    HOLDS_ENTRY    22 since 2
+}
+
+/// Whether a kind is one of Raft's own.
+pub(crate) const fn is_of_raft(kind: u8) -> bool {
+    kind < WRITE
 }
 
 pub(crate) fn encode_append(request: &AppendEntriesRequest<Types>) -> Bytes {

@@ -7,10 +7,14 @@
 mod answering;
 mod batch_codec;
 mod begin;
+mod cluster_time;
 mod codec;
 mod contacts;
+mod divergence;
+mod exclusion;
 mod followers;
 mod formation;
+mod handover;
 mod handshake;
 mod history;
 mod intake;
@@ -19,25 +23,30 @@ mod leader;
 mod leadership;
 mod link;
 mod log_bound;
+mod log_ends;
 mod member;
 mod membership;
 mod messages;
+mod monitor;
 mod network;
 mod parts_codec;
 mod passed_over;
 mod peers;
+mod polls;
 mod proposals;
 mod quorum_log;
 mod raft_log;
 mod raft_types;
 mod read_barrier;
+mod readiness;
 mod replica;
 mod snapshot;
 mod state_machine;
+mod status;
 mod store;
 
 pub(crate) use self::{
-    begin::{alone, catch_up, node_id, settle_alone},
+    begin::{alone, catch_up, is_half_recovered, node_id, own_url, settle_alone},
     proposals::Proposals,
     quorum_log::QuorumLog,
     raft_log::{RaftLog, check as check_log},

@@ -14,10 +14,12 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{
+    codec::put_log_id,
     handshake::{self, Secrets},
     introduction::Introduction,
     link::{BoxStream, CallError, Endpoint, Frame, Link, Side},
     messages::{self, FIRST_VERSION, WHO},
+    raft_types::LogId,
 };
 use crate::mutant;
 
@@ -87,16 +89,24 @@ impl Peers {
 
     /// The introduction of the node at a URL, whichever it is.
     pub(super) async fn identify(&self, url: &str) -> Result<Introduction, String> {
-        self.introduce(self.dial(url, Purpose::Control).await).await.map_err(|error| format!("{url}: {error}"))
+        self.introduce(self.dial(url, Purpose::Control).await, None).await.map_err(|error| format!("{url}: {error}"))
     }
 
-    /// The introduction of a member.
-    pub(super) async fn poll(&self, id: u64, url: &str) -> Result<Introduction, String> {
-        self.introduce(self.route(id, url, Purpose::Control).await).await
+    /// The introduction of a member. It learns the last entry that it is known to have had on disk.
+    pub(super) async fn poll(&self, id: u64, url: &str, durable: Option<LogId>) -> Result<Introduction, String> {
+        self.introduce(self.route(id, url, Purpose::Control).await, durable).await
     }
 
-    async fn introduce(&self, link: Result<Arc<Link>, CallError>) -> Result<Introduction, String> {
-        let answer = link.map_err(|error| error.to_string())?.call(WHO, Bytes::new()).await.map_err(|error| error.to_string())?;
+    /// The introduction of another node that was found at a member's URL.
+    pub(super) async fn stranger(&self, id: u64, url: &str) -> Option<Introduction> {
+        let link = self.open_link(url, Purpose::Control).filter(|link| link.peer != id)?;
+        self.introduce(Ok(link), None).await.ok()
+    }
+
+    async fn introduce(&self, link: Result<Arc<Link>, CallError>, durable: Option<LogId>) -> Result<Introduction, String> {
+        let mut body = Vec::new();
+        put_log_id(&mut body, durable.as_ref());
+        let answer = link.map_err(|error| error.to_string())?.call(WHO, body.into()).await.map_err(|error| error.to_string())?;
         let introduction = Introduction::decode(&answer.body).map_err(|error| error.to_string())?;
         self.known.lock().entry(introduction.id).or_default().version = Some(introduction.version);
         Ok(introduction)
@@ -145,6 +155,8 @@ impl Peers {
                 self.register(&link);
                 link.ended().await;
             }
+            // The caller gave up, and logs why.
+            Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {}
             // It tries again and again.
             Err(error) if self.last_warning.lock().is_none_or(|last| last.elapsed() > WARN_EVERY) => {
                 *self.last_warning.lock() = Some(Instant::now());
@@ -164,13 +176,16 @@ impl Peers {
     /// An open link of the purpose in either direction, else a new one. To a node that can't be dialled, its control link carries everything.
     async fn route(&self, id: u64, url: &str, purpose: Purpose) -> Result<Arc<Link>, CallError> {
         let url = self.address(id, url);
-        let dialled = self.slot(&url, purpose).try_lock().ok().and_then(|slot| slot.clone());
         let fallback = || self.accepted(id, Purpose::Control);
-        let open = dialled.filter(|link| link.peer == id && !link.has_ended()).or_else(|| self.accepted(id, purpose));
+        let open = self.open_link(&url, purpose).filter(|link| link.peer == id).or_else(|| self.accepted(id, purpose));
         match open.or_else(|| self.dial_error(id).and_then(|_| fallback())) {
             Some(link) => Ok(link),
             None => self.dial_node(id, &url, purpose).await.or_else(|error| fallback().ok_or(error)),
         }
+    }
+
+    fn open_link(&self, url: &str, purpose: Purpose) -> Option<Arc<Link>> {
+        self.slot(url, purpose).try_lock().ok()?.clone().filter(|link| !link.has_ended())
     }
 
     fn accepted(&self, id: u64, purpose: Purpose) -> Option<Arc<Link>> {

@@ -14,66 +14,92 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{leader::Leader, member::Member, messages::READ_INDEX, peers::Purpose, replica::Replica};
-use crate::{commit::queue::Refused, limits::LEADER_WAIT_MS_MAX, mutant};
+use super::{leader::Leader, member::Member, messages::READ_INDEX, peers::Purpose, readiness::PROBE_EVERY, replica::Replica};
+use crate::{commit::queue::Refused, limits::LEADER_WAIT_MS_MAX, mutant, writer::Writer};
 
-type Asking = oneshot::Sender<Result<(), StoreError>>;
 /// Reads that wait at one time.
-const ASKING_MAX: usize = 64 << 10;
+const WAITING_MAX: usize = 64 << 10;
+const WAIT_MAX: Duration = Duration::from_millis(LEADER_WAIT_MS_MAX);
+/// How long one question to the leader may take.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+struct WaitingRead {
+    deadline: Instant,
+    reply: oneshot::Sender<Result<(), StoreError>>,
+}
+
 /// Where reads wait.
-pub(crate) struct ReadBarrier(mpsc::Sender<Asking>);
+#[derive(Clone)]
+pub(crate) struct ReadBarrier(mpsc::Sender<WaitingRead>);
 
 impl ReadBarrier {
-    /// Starts the task that asks for all reads of a node.
+    /// Starts the task that asks for all reads of a node, and the probe for its readiness.
     pub(crate) fn start<E: Replica>(member: Arc<Member<E>>) -> Self {
-        let (asks, mut asking) = mpsc::channel::<Asking>(ASKING_MAX);
+        let (reads, mut queue) = mpsc::channel::<WaitingRead>(WAITING_MAX);
+        let probe = Self(reads.clone());
+        tokio::spawn(member.stopping.clone().run_until_cancelled_owned(async move {
+            loop {
+                // Its outcome is noted with those of all reads.
+                let _ = probe.wait().await;
+                tokio::time::sleep(PROBE_EVERY).await;
+            }
+        }));
         tokio::spawn(async move {
             let mut waiting = Vec::new();
-            while asking.recv_many(&mut waiting, ASKING_MAX).await > 0 {
-                let settled = member.settle().await;
-                // Whoever went away does not need it.
-                waiting.drain(..).for_each(|asking: Asking| drop(asking.send(settled.clone())));
+            while !waiting.is_empty() || queue.recv_many(&mut waiting, WAITING_MAX).await > 0 {
+                let room = WAITING_MAX.saturating_sub(waiting.len());
+                waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(room));
+                // A round that is cut too short would never succeed.
+                let least = Instant::now() + ANSWER_MAX;
+                let settled = member.settle(waiting.first().map_or(least, |oldest| oldest.deadline.max(least))).await;
+                member.readiness.note(&settled);
+                // After a failure, reads that came later have the rest of their time.
+                let (now, is_final) = (Instant::now(), settled.is_ok() || member.impediment().is_some());
+                for read in waiting.extract_if(.., |read| is_final || read.deadline <= now + ANSWER_MAX) {
+                    // A reader that went away does not need it.
+                    let _ = read.reply.send(settled.clone());
+                }
             }
         });
-        Self(asks)
+        Self(reads)
     }
 
     /// Waits until this node has applied all that was committed before the call.
     pub(crate) async fn pass(&self) -> Result<(), StoreError> {
-        if mutant::is("reads-without-a-barrier") {
-            return Ok(());
-        }
-        let (asking, settled) = oneshot::channel();
-        self.0.try_send(asking).map_err(|_| Reason::ReadQueueFull)?;
+        if mutant::is("reads-without-a-barrier") { Ok(()) } else { self.wait().await }
+    }
+
+    async fn wait(&self) -> Result<(), StoreError> {
+        let (reply, settled) = oneshot::channel();
+        self.0.try_send(WaitingRead { deadline: Instant::now() + WAIT_MAX, reply }).map_err(|_| Reason::ReadQueueFull)?;
         settled.await.unwrap_or(Err(Reason::ShuttingDown.into()))
     }
 }
 
 impl<E: Replica> Member<E> {
-    async fn settle(&self) -> Result<(), StoreError> {
-        let deadline = Instant::now() + Duration::from_millis(LEADER_WAIT_MS_MAX);
+    async fn settle(&self, deadline: Instant) -> Result<(), StoreError> {
+        let may_serve = || self.impediment().map_or(Ok(()), |reason| Err(StoreError::from(reason)));
         let (mut leader, mut writer) = (self.leader.subscribe(), self.writer.subscribe());
         let committed = loop {
-            if self.stopping.is_cancelled() {
-                return Err(Reason::ShuttingDown.into());
-            }
-            if self.is_removed() {
-                return Err(Reason::NodeRemoved.into());
-            }
+            may_serve()?;
             let at = leader.borrow_and_update().clone();
             writer.mark_unchanged();
-            let committed = match at {
-                Leader::Here(_) => self.read_index().await,
-                Leader::There { id, url, .. } => self.ask_read_index(id, &url).await,
-                Leader::None => None,
+            let asked = async {
+                match at {
+                    Leader::Here(_) => timeout_at(deadline, self.read_index()).await.ok()?,
+                    Leader::There { id, url, .. } => timeout_at(deadline, self.ask_read_index(id, &url)).await.ok()?,
+                    Leader::None => None,
+                }
             };
-            if let Some(committed) = committed {
-                break committed;
+            tokio::select! {
+                biased;
+                committed = asked => if let Some(committed) = committed { break committed },
+                // The former leader may never answer.
+                _ = leader.changed() => continue,
             }
             if Instant::now() >= deadline {
-                return Err(self.leader.borrow().refusal());
+                return Err(self.refusal());
             }
             tokio::select! {
                 _ = leader.changed() => {}
@@ -82,23 +108,29 @@ impl<E: Replica> Member<E> {
             }
         };
         let mut applied = self.state.applied();
-        let reached = timeout_at(deadline, applied.wait_for(|applied| *applied >= committed)).await;
-        reached.map(drop).map_err(|_| Reason::NodeBehind.into())
+        timeout_at(deadline, applied.wait_for(|applied| *applied >= committed)).await.map(drop).map_err(|_| Reason::NodeBehind)?;
+        // One of those entries may have been passed over.
+        may_serve()
     }
 
     async fn ask_read_index(&self, id: u64, url: &str) -> Option<u64> {
         let asked = self.peers.call(id, url, Purpose::Control, READ_INDEX, Bytes::new());
-        let answer = tokio::time::timeout(Duration::from_secs(1), asked).await.ok()?.ok()?;
+        let answer = tokio::time::timeout(ANSWER_MAX, asked).await.ok()?.ok()?;
         let committed = (&mut &answer.body[..]).take_varint().ok()?;
         (answer.kind == READ_INDEX && committed > 0).then_some(committed)
     }
 
+    /// Has a majority confirm that this node leads. Gives its writer, and how many entries are committed.
+    pub(super) async fn confirm_lead(&self) -> Option<(Arc<Writer<E>>, u64)> {
+        // Without a writer, entries of earlier leaders may not be applied yet.
+        let writer = self.own_writer()?;
+        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
+        Some((writer, linearizer.read_log_id().index() + 1))
+    }
+
     /// How many entries are committed, and what has expired by now is among them. `None` where this node does not lead.
     pub(super) async fn read_index(&self) -> Option<u64> {
-        // Without a writer, entries of earlier leaders may not be applied yet.
-        let writer = self.writer.borrow().clone()?;
-        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
-        let committed = linearizer.read_log_id().index() + 1;
+        let (writer, committed) = self.confirm_lead().await?;
         if writer.time.now() < self.state.next_expiry() {
             return Some(committed);
         }

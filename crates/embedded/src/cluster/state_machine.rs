@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use futures_util::{Stream, StreamExt as _};
-use kvstore_storage::EngineError;
+use kvstore_storage::{EngineError, Position};
 use kvstore_types::Timestamp;
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
@@ -47,6 +47,10 @@ struct Shared {
     failure: watch::Sender<Option<String>>,
     /// When the next entry expires that readers still see, in microseconds.
     next_expiry: Mutex<Timestamp>,
+    /// How many entries are applied, and the position after them, of one moment.
+    reached: Mutex<(u64, Position)>,
+    /// The number of an entry that was passed over, until the data is known to be that of the other nodes (`divergence.rs`).
+    doubt: Mutex<Option<u64>>,
 }
 
 impl StateMachine {
@@ -67,6 +71,8 @@ impl StateMachine {
         let next_expiry = Mutex::new(next_expiry(&*replica)?);
         Ok(Self(Arc::new(Shared {
             snapshots: Snapshots::new(Arc::clone(&replica)),
+            reached: Mutex::new((replica.applied().number, replica.position())),
+            doubt: Mutex::default(),
             replica,
             feed,
             proposals,
@@ -81,6 +87,21 @@ impl StateMachine {
     /// How many entries are applied.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.0.applied.subscribe()
+    }
+
+    /// How many entries are applied, and the position after them.
+    pub(crate) fn reached(&self) -> (u64, Position) {
+        *self.0.reached.lock()
+    }
+
+    /// Whether an entry was passed over, and the data may differ from that of the other nodes.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.0.doubt.lock().is_some() && !mutant::is("starts-with-a-hole")
+    }
+
+    /// Notes that another node had the same position after so many entries.
+    pub(crate) fn end_doubt(&self, applied: u64) {
+        self.0.doubt.lock().take_if(|passed_over| *passed_over <= applied);
     }
 
     /// Why nothing can be applied any more, once that is so.
@@ -109,14 +130,9 @@ impl StateMachine {
         entries.iter().try_for_each(|entry| self.0.apply(entry))
     }
 
-    /// Whether the cluster has one node with a voice, by what is applied.
-    pub(crate) fn is_alone(&self) -> bool {
-        self.0.membership.lock().membership().voter_ids().count() == 1
-    }
-
-    /// Where the others reach a node.
-    pub(crate) fn url_of(&self, id: u64) -> Option<String> {
-        self.0.membership.lock().membership().get_node(&id).map(|node| node.addr.clone())
+    /// The membership that is applied.
+    pub(crate) fn membership(&self) -> StoredMembership {
+        self.0.membership.lock().clone()
     }
 
     fn meta(&self) -> SnapshotMeta {
@@ -141,6 +157,8 @@ impl Shared {
                     self.replica.apply_next(id, &proposal.record)?;
                 }
                 self.feed.publish(id, &proposal.record, LogOffset::default());
+                // The leader was at the same position.
+                *self.doubt.lock() = None;
             }
             payload => {
                 let mut unchanged = self.replica.unchanged();
@@ -155,6 +173,7 @@ impl Shared {
                     *self.membership.lock() = stored;
                 } else if let EntryPayload::Normal(proposal) = payload {
                     unchanged.meta.push(self.passed_over.add(entry.log_id.index));
+                    *self.doubt.lock() = Some(id.number);
                     metrics::counter!("kvstore_cluster_misplaced_total").increment(1);
                     tracing::error!(index = entry.log_id.index, term, %proposal, "an entry of the cluster's log was decided on another state, and changes nothing");
                 }
@@ -163,6 +182,7 @@ impl Shared {
             }
         }
         self.follow_expiry(entry)?;
+        *self.reached.lock() = (id.number, self.replica.position());
         self.applied.send_replace(id.number);
         if let EntryPayload::Normal(proposal) = &entry.payload {
             self.proposals.decided(term, proposal.evaluated_on, proposal.evaluated_on == before);
@@ -229,6 +249,8 @@ impl RaftStateMachine<Types> for StateMachine {
         if let Some(number) = shared.replica.meta(CLUSTER_NAME).map_err(|error| failed(&error))? {
             shared.feed.belongs_to(decode_cluster_number(&number).map_err(io::Error::other)?);
         }
+        *shared.reached.lock() = (shared.replica.applied().number, shared.replica.position());
+        *shared.doubt.lock() = None;
         shared.applied.send_replace(shared.replica.applied().number);
         Ok(())
     }

@@ -2,14 +2,13 @@
 
 use std::{
     io,
-    sync::Arc,
-    time::{Duration, Instant},
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use async_trait::async_trait;
-use kvstore_storage::{
-    Budget, Capabilities, Checkpoint, Clock, Held, MembershipChange, Reason, Status, Store, StoreError, StoreState, metrics,
-};
+use kvstore_storage::{Budget, Capabilities, Checkpoint, Clock, Held, MembershipChange, Reason, Status, Store, StoreError};
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Revision, Timestamp, WriteBatch,
@@ -20,11 +19,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     begin::catch_up,
+    contacts::Contacts,
+    exclusion::Exclusion,
     handshake::Secrets,
     intake::Intake,
-    introduction::Contacts,
     link::BoxStream,
+    log_ends::LogEnds,
     member::Member,
+    monitor::describe_metrics,
     network::Network,
     peers::{Connect, Peers},
     proposals::Proposals,
@@ -34,14 +36,12 @@ use super::{
     replica::Replica,
     snapshot::Snapshots,
     state_machine::{Raft, StateMachine},
+    status::Condition,
 };
-use crate::{engine::WriteAvailability, limits::CLOSE_MS_MAX, mutant, reads::Reads};
+use crate::{data_dir::set_aside::Predecessor, limits::CLOSE_MS_MAX, mutant, reads::Reads};
 
-/// Without a leader for so long, a node can't serve.
-const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 /// The last answers to other nodes need so long.
 const LAST_ANSWERS: Duration = Duration::from_millis(100);
-const HOUSE_KEEPING_EVERY: Duration = Duration::from_secs(1);
 
 /// Takes connections of other nodes.
 pub type Accept = Arc<dyn Fn(BoxStream) + Send + Sync>;
@@ -55,6 +55,10 @@ pub(crate) struct Parts<E> {
     pub(crate) proposals: Arc<Proposals>,
     /// Memory for what is in flight.
     pub(crate) budget: Budget,
+    /// The data directory.
+    pub(crate) root: PathBuf,
+    /// The member whose data was set aside there, until this node has replaced it.
+    pub(crate) predecessor: Option<Predecessor>,
 }
 
 /// How a node is a part of its cluster.
@@ -66,6 +70,8 @@ pub struct Membership {
     pub secret: String,
     /// A second secret that other nodes may have, while it is rotated.
     pub secret_also: Option<String>,
+    /// Why this node must not form a new cluster, if it must not. It may still join one.
+    pub objection: Option<String>,
     /// The way to the others.
     pub connect: Connect,
 }
@@ -73,7 +79,6 @@ pub struct Membership {
 pub(crate) struct ClusterStore<E: Replica> {
     member: Arc<Member<E>>,
     barrier: ReadBarrier,
-    leaderless_since: watch::Receiver<Option<Instant>>,
     /// Raft and the links that it uses: requests must not keep it from sending heartbeats.
     runtime: Option<Runtime>,
 }
@@ -89,7 +94,9 @@ fn config() -> Result<Arc<Config>, openraft::ConfigError> {
         // Snapshots are made, and the log is purged, when this node says so.
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A node with an older copy of its directory must not end the leader.
+        // `handover.rs` decides when a node campaigns.
+        enable_elect: false,
+        // A node with an older copy of its directory must not end the leader. It is excluded (`divergence.rs`).
         allow_log_reversion: Some(true),
         // This version of the library would lead on in the same term. What a majority had and this node had not written yet would be written
         // over then.
@@ -107,8 +114,8 @@ impl<E: Replica> ClusterStore<E> {
         clock: Arc<dyn Clock>,
         reclaim_every: Option<Duration>,
     ) -> io::Result<(Arc<Self>, Accept)> {
-        let Parts { id, engine, log, raft_log, proposals, budget } = parts;
-        let Membership { nodes, secret, secret_also, connect } = membership;
+        let Parts { id, engine, log, raft_log, proposals, budget, root, predecessor } = parts;
+        let Membership { nodes, secret, secret_also, objection, connect } = membership;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("raft").enable_all().build()?;
         let peers = Arc::new(Peers::new(id, Secrets::new(&secret, secret_also.as_deref()), connect));
         let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&log.feed), proposals, raft_log.passed_over())
@@ -138,6 +145,15 @@ impl<E: Replica> ClusterStore<E> {
             peers,
             snapshots,
             contacts: Contacts::default(),
+            exclusion: Exclusion::open(&root, id),
+            log_ends: LogEnds::open(&root),
+            readiness: Default::default(),
+            root,
+            awaited: Default::default(),
+            clock_ahead: Default::default(),
+            changing_voters: Default::default(),
+            vetted: CancellationToken::new(),
+            is_reopening: false.into(),
             clock,
             budget,
             leader: watch::Sender::default(),
@@ -146,14 +162,16 @@ impl<E: Replica> ClusterStore<E> {
             nodes,
         });
         member.peers.endpoint.handler.get_or_init(|| Arc::downgrade(&member) as _);
-        let leaderless = watch::Sender::new(Some(Instant::now()));
-        let leaderless_since = leaderless.subscribe();
+        describe_metrics();
         let _enter = runtime.enter();
         tokio::spawn(Arc::clone(&member).follow_leader());
         tokio::spawn(Arc::clone(&member).lead(reclaim_every));
-        tokio::spawn(Arc::clone(&member).form());
         tokio::spawn(Arc::clone(&member).grow());
-        tokio::spawn(keep_house(Arc::clone(&member), leaderless));
+        match predecessor {
+            Some(former) => drop(tokio::spawn(member.stopping.clone().run_until_cancelled_owned(Arc::clone(&member).rejoin(former)))),
+            None => drop(tokio::spawn(Arc::clone(&member).form(objection))),
+        }
+        member.start_monitor();
         let barrier = ReadBarrier::start(Arc::clone(&member));
         let (peers, handle) = (Arc::clone(&member.peers), runtime.handle().clone());
         let accept: Accept = Arc::new(move |stream| {
@@ -161,7 +179,7 @@ impl<E: Replica> ClusterStore<E> {
             handle.spawn(async move { peers.accept(stream).await });
         });
         drop(_enter);
-        Ok((Arc::new(Self { member, barrier, leaderless_since, runtime: Some(runtime) }), accept))
+        Ok((Arc::new(Self { member, barrier, runtime: Some(runtime) }), accept))
     }
 
     /// The time that expiry follows: that of the last entry, on which all nodes agree.
@@ -172,39 +190,10 @@ impl<E: Replica> ClusterStore<E> {
     async fn settle(&self, consistency: Consistency) -> Result<Timestamp, StoreError> {
         if consistency != Consistency::Stale {
             self.barrier.pass().await?;
+        } else if self.member.exclusion.has_unsound_data() || self.member.state.is_in_doubt() {
+            return Err(Reason::NodeBehind.into());
         }
         Ok(self.now())
-    }
-}
-
-/// Publishes gauges, looks after the disk and the log, and notes for how long there was no leader.
-async fn keep_house<E: Replica>(member: Arc<Member<E>>, leaderless: watch::Sender<Option<Instant>>) {
-    loop {
-        let is_led = member.cluster_status().leader().is_some();
-        leaderless.send_if_modified(|since| {
-            let changes = since.is_none() != is_led;
-            if changes {
-                *since = (!is_led).then(Instant::now);
-            }
-            changes
-        });
-        let engine = Arc::clone(&member.engine);
-        let looked = tokio::task::spawn_blocking(move || {
-            metrics::publish(engine.stats());
-            engine.look_after_disk()
-        });
-        if let Ok(Err(error)) = looked.await {
-            tracing::warn!(%error, "the disk of this node takes no writes");
-        }
-        member.bound_log().await;
-        member.ask_around().await;
-        if let (Err(fatal), false) = (member.raft.is_initialized().await, member.stopping.is_cancelled()) {
-            member.state.fail(fatal.to_string());
-        }
-        tokio::select! {
-            () = tokio::time::sleep(HOUSE_KEEPING_EVERY) => {}
-            () = member.stopping.cancelled() => return,
-        }
     }
 }
 
@@ -249,6 +238,9 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     async fn read_changes(&self, query: FeedQuery, wait: Duration) -> Result<Held<FeedPage>, StoreError> {
+        if self.member.exclusion.has_unsound_data() {
+            return Err(Reason::NodeBehind.into());
+        }
         // The place may come from a node that is ahead of this one.
         if query.after.record > self.member.log.feed.end().record {
             self.barrier.pass().await?;
@@ -269,19 +261,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn status(&self) -> Status {
-        let engine = &self.member.engine;
-        let is_leaderless = self.leaderless_since.borrow().is_some_and(|since| since.elapsed() > LEADERLESS_MAX);
-        let (state, problem) = match engine.room() {
-            _ if self.member.state.failure().borrow().is_some() => (StoreState::Failed, None),
-            _ if self.member.stopping.is_cancelled() => (StoreState::Stopping, None),
-            _ if self.member.is_outside() => (StoreState::Unreachable, self.member.problem()),
-            _ if is_leaderless => {
-                (StoreState::Unreachable, Some("the cluster has no leader: a majority of its nodes must be there".to_owned()))
-            }
-            WriteAvailability::Enough => (StoreState::Ready, self.member.problem()),
-            WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => (StoreState::DiskFull, Some(shortage.to_string())),
-            WriteAvailability::Damaged => (StoreState::Damaged, engine.damage()),
-        };
+        let (engine, Condition { state, problem }) = (&self.member.engine, self.member.condition());
         let disk = engine.disk();
         Status {
             backend: engine.name(),
@@ -307,6 +287,7 @@ impl<E: Replica> Store for ClusterStore<E> {
             Some(writer) => writer.stop().await,
             None => Ok(()),
         };
+        member.note_log_ends(&[]);
         member.hand_over().await;
         // Writes that other nodes sent here are done, and their answers on the way: without them the clients are told "unknown".
         tokio::time::sleep(LAST_ANSWERS).await;
@@ -317,8 +298,11 @@ impl<E: Replica> Store for ClusterStore<E> {
         finished?;
         // It says how it ended to those who wait for it.
         let _ = timeout(Duration::from_millis(CLOSE_MS_MAX), member.raft.shutdown()).await;
-        let engine = Arc::clone(&member.engine);
-        let flush = tokio::task::spawn_blocking(move || engine.flush());
+        let member = Arc::clone(member);
+        let flush = tokio::task::spawn_blocking(move || {
+            member.log_ends.save();
+            member.engine.flush()
+        });
         match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
             Ok(Ok(flushed)) => flushed.map_err(|error| Reason::StoreFailed.caused_by(error)),
             Ok(Err(panicked)) => Err(Reason::StoreFailed.caused_by(panicked)),
@@ -333,6 +317,10 @@ impl<E: Replica> Store for ClusterStore<E> {
             Some(reason) => reason,
             None => std::future::pending().await,
         }
+    }
+
+    fn can_be_reopened(&self) -> bool {
+        self.member.is_reopening.load(Ordering::Acquire) || self.member.engine.is_stuck()
     }
 }
 

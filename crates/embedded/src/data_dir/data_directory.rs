@@ -6,7 +6,8 @@
 //! CURRENT       the name of the current database, from the moment that it was opened for the first time (`current.rs`)
 //! db-000001/    the tables, which keep the state; in `wal/` the write-ahead log
 //! MARK          how far acknowledged writes go (`log/wal/mark.rs`); ACCEPT_LOSS beside it lets one start go on without the missing ones
-//! damaged/      tails that were cut off a damaged log
+//! damaged/      tails that were cut off a damaged log; of a cluster's node also data that was set aside (`set_aside.rs`)
+//! raft/         the log of a cluster's node; beside it LOG_ENDS and EXCLUDED (`cluster/divergence.rs`)
 //! RESERVE       room on the disk for a start; RESERVED_INODES/ beside it, room for new files
 //! checkpoints/  copies that are being read; what is there at a start is left over
 //! RESTORING     a restore is under way, or was cut short: this is no data directory yet

@@ -35,7 +35,11 @@ use super::{
     commit_record::CommitRecord,
     wal::{LogOffset, RecordId, WriteAheadLog},
 };
-use crate::{engine::ReadTier, limits::CHANGES_TURN_MS_MAX, mutant};
+use crate::{
+    engine::ReadTier,
+    limits::{CHANGES_TURN_MS_MAX, CHANGES_TURN_RECORDS_MIN},
+    mutant,
+};
 
 /// The changes of one log.
 pub struct ChangeFeed {
@@ -180,7 +184,8 @@ impl ChangeFeed {
         }
         let mut next = query.after;
         let mut page = Page::new(&*self.history, &self.budget, query, tier);
-        while next.record < end.record && !page.is_full() && Instant::now() < deadline {
+        let has_time = |next: &FeedCursor| next.record < query.after.record + CHANGES_TURN_RECORDS_MIN || Instant::now() < deadline;
+        while next.record < end.record && !page.is_full() && has_time(&next) {
             if let Some(skipped_to) = found.skip(&next) {
                 next = skipped_to;
                 continue;

@@ -19,7 +19,10 @@ use kvstore_types::{Consistency, Item, Key, Mutation, Outcome, Projection, Times
 use tempfile::TempDir;
 use tokio::sync::Mutex as AsyncMutex;
 
-use crate::fixtures::{config, copy_dir};
+use crate::{
+    cluster_rig::{Rig, until},
+    fixtures::{config, copy_dir},
+};
 
 pub(crate) const NODES: [&str; 3] = ["http://n1", "http://n2", "http://n3"];
 
@@ -68,7 +71,8 @@ pub(crate) fn open_node(
     connect: Connect,
     url: &str,
 ) -> Result<Arc<dyn Store>, OpenError> {
-    let membership = Membership { nodes: NODES.map(str::to_owned).to_vec(), secret: "of all three".into(), secret_also: None, connect };
+    let membership =
+        Membership { nodes: NODES.map(str::to_owned).to_vec(), secret: "of all three".into(), secret_also: None, objection: None, connect };
     let (store, accept) = open_cluster(config, clock, membership)?;
     pipes.listen(url, accept);
     Ok(store)
@@ -177,9 +181,9 @@ async fn a_leader_whose_clock_is_wrong_by_days_lets_nothing_expire() {
         node.status().cluster.is_some_and(|cluster| cluster.nodes.first().is_some_and(|own| own.role == MemberRole::Leader))
     };
     tokio::task::block_in_place(|| {
-        kvstore_testkit::wait_until("the others tell that their clocks differ", Duration::from_secs(30), || {
+        kvstore_testkit::wait_until("the nodes with wrong clocks say so", Duration::from_secs(30), || {
             let tells = |node: &Arc<dyn Store>| node.status().problem.is_some_and(|problem| problem.contains("the clock of this machine"));
-            Ok(nodes.iter().filter(|node| !leads(node)).all(tells))
+            Ok(nodes.iter().map(tells).eq([false, true, true]))
         })
     })
     .expect("a word on it");
@@ -192,6 +196,24 @@ async fn a_leader_whose_clock_is_wrong_by_days_lets_nothing_expire() {
     for node in nodes {
         node.shutdown().await.expect("stopped");
     }
+}
+
+/// The first leader's clock counted alone, and hid the entries of a day at all nodes.
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_restart_of_all_nodes_a_wrong_clock_does_not_decide() {
+    let mut rig = Rig::three().await;
+    let (wrong, mutation) = (rig.leader().await, Mutation::Put { value: b"held".to_vec().into(), ttl: Ttl::from_seconds(86_400).ok() });
+    let [behind, other] = [(wrong + 1) % 3, (wrong + 2) % 3];
+    rig.stop(behind).await;
+    let lease = Arc::new(WriteBatch::one(Item { key: Key::new("lease").expect("a key"), mutation, condition: None }, None));
+    until("the lease is written", async || rig.node(wrong).write(Arc::clone(&lease)).await.is_ok()).await;
+    rig.stop(other).await;
+    rig.stop(wrong).await;
+    // Its log is the only one that can win.
+    rig.start_with(wrong, |launch| launch.clock = WrongClock::by_hours(72)).await;
+    rig.start(behind).await;
+    assert_eq!(rig.read(behind, "lease").await.as_deref(), Some("held"));
+    assert!(rig.node(wrong).status().problem.is_some_and(|problem| problem.contains("the clock of this machine")));
 }
 
 /// A cluster for the conformance suite, which talks to its first node.
@@ -258,6 +280,8 @@ impl Fixture for ClusterOf {
     async fn crash(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
         let copy = self.dir.path().join(format!("crash-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
         copy_dir(&self.root(), &copy)?;
+        // The directories are not copied at one moment, so a later one may know of more than an earlier one has.
+        (0..NODES.len()).for_each(|node| drop(fs::remove_file(data_dir(&copy, node).join("LOG_ENDS"))));
         let cluster = Cluster::open(&copy, all(&self.clock), self.reclaim_every).await?;
         let store = cluster.nodes.first().map(Arc::clone);
         self.others.lock().await.push(cluster);

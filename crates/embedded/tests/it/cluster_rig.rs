@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_embedded::{EmbeddedConfig, Membership, open_cluster};
+use kvstore_embedded::{EmbeddedConfig, Membership, identify, open_cluster};
 use kvstore_storage::{Clock, ClusterStatus, MemoryPlan, OpenError, Store, SystemClock};
 use kvstore_types::{Consistency, Key, Projection};
 use tempfile::TempDir;
@@ -92,7 +92,7 @@ impl Rig {
 
     pub(crate) async fn try_start(&mut self, node: usize, change: impl FnOnce(&mut Launch)) -> Result<(), OpenError> {
         let (nodes, connect) = (NODES.map(str::to_owned).to_vec(), self.pipes.connect());
-        let membership = Membership { nodes, secret: "of all three".into(), secret_also: None, connect };
+        let membership = Membership { nodes, secret: "of all three".into(), secret_also: None, objection: None, connect };
         let mut launch = Launch { config: self.config(node), membership, clock: Arc::new(SystemClock::default()), url: url(node) };
         change(&mut launch);
         let (store, accept) = once_free(|| open_cluster(&launch.config, Arc::clone(&launch.clock), launch.membership.clone())).await?;
@@ -103,6 +103,16 @@ impl Rig {
 
     pub(crate) async fn stop(&mut self, node: usize) {
         self.running.remove(&node).expect("it runs").shutdown().await.expect("stopped");
+    }
+
+    /// Waits until the threads of a stopped node have let go of its directory.
+    pub(crate) async fn wait_until_free(&self, node: usize) {
+        once_free(|| identify(&self.data(node))).await.expect("a data directory");
+    }
+
+    pub(crate) async fn empty_directory(&self, node: usize) {
+        self.wait_until_free(node).await;
+        std::fs::remove_dir_all(self.data(node)).expect("removed");
     }
 
     pub(crate) fn node(&self, node: usize) -> &Arc<dyn Store> {

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use kvstore_client::Client;
+use kvstore_client::{Client, MemberHealth};
 use kvstore_embedded::EmbeddedConfig;
 
 use crate::{
@@ -25,18 +25,29 @@ pub(super) struct Cluster {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the nodes: id, URL, role, entries behind, milliseconds since the last answer
-    Status(Server),
-    /// Take an empty node in, and wait until it has the data
+    /// List the nodes: id, URL, role, entries behind, milliseconds since the last answer, and "ok" or what is wrong
+    Status(Status),
+    /// Take an empty node in, and wait until it has the data; or give a member its new address
     Add(Add),
     /// Take an empty node in, in place of a lost one
     Replace(Replace),
     /// Let a node go
-    Remove(Remove),
+    Remove(Chosen),
+    /// Hand the lead to a node
+    Lead(Chosen),
     /// Make the data of a single node, which is stopped, the beginning of a cluster
     Init(Box<Given>),
     /// Go on with this node alone, which is stopped: for when a majority of the nodes is lost for good
     Recover(Box<Given>),
+}
+
+#[derive(Debug, Args)]
+struct Status {
+    /// Exit with 1 unless all nodes are "ok": then one of them may be restarted
+    #[arg(long)]
+    check: bool,
+    #[command(flatten)]
+    server: Server,
 }
 
 #[derive(Debug, Args)]
@@ -50,7 +61,7 @@ struct Add {
 
 #[derive(Debug, Args)]
 struct Replace {
-    /// The id of the lost node
+    /// The id of the lost node, or its URL
     lost: String,
     /// Where the other nodes reach the new one
     #[arg(value_name = "NODE_URL")]
@@ -60,8 +71,8 @@ struct Replace {
 }
 
 #[derive(Debug, Args)]
-struct Remove {
-    /// The node's id
+struct Chosen {
+    /// The node's id, or its URL
     id: String,
     #[command(flatten)]
     server: Server,
@@ -70,17 +81,26 @@ struct Remove {
 impl Cluster {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         match self.action {
-            Action::Status(server) => block_on(async { list(&server.client()?).await }),
+            Action::Status(Status { check, server }) => block_on(async { status(&server.client()?, check).await }),
             Action::Add(Add { node, server }) => block_on(async {
-                server.client()?.add_member(&node, None).await.map_err(explain)?;
+                let client = server.client()?;
+                client.add_member(&node, None).await.map_err(explain)?;
+                warn_of_silent_members(&client).await?;
                 said(&format!("{node} is a part of the cluster"))
             }),
             Action::Replace(Replace { lost, node, server }) => block_on(async {
-                server.client()?.add_member(&node, Some(&lost)).await.map_err(explain)?;
+                let client = server.client()?;
+                client.add_member(&node, Some(&id_of(&client, &lost).await?)).await.map_err(explain)?;
                 said(&format!("{node} has taken the place of {lost}"))
             }),
-            Action::Remove(Remove { id, server }) => block_on(async {
-                server.client()?.remove_member(&id).await.map_err(explain)?;
+            Action::Lead(Chosen { id, server }) => block_on(async {
+                let client = server.client()?;
+                client.move_lead(&id_of(&client, &id).await?).await.map_err(explain)?;
+                said(&format!("{id} leads the cluster"))
+            }),
+            Action::Remove(Chosen { id, server }) => block_on(async {
+                let client = server.client()?;
+                client.remove_member(&id_of(&client, &id).await?).await.map_err(explain)?;
                 said(&format!("{id} is not a part of the cluster any more"))
             }),
             Action::Init(given) => init(*given),
@@ -94,19 +114,62 @@ fn said(what: &str) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-async fn list(client: &Client) -> anyhow::Result<Exit> {
-    let mut out = io::stdout().lock();
-    for member in client.members().await.map_err(explain)? {
-        let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
-        let fields = [member.id, member.url, member.role, number(member.lag), number(member.last_contact_ms)];
-        writeln!(out, "{}", fields.map(|field| escape(field.as_bytes())).join("\t"))?;
+async fn status(client: &Client, is_strict: bool) -> anyhow::Result<Exit> {
+    let cluster = client.cluster_health().await.map_err(explain)?;
+    let (has_leader, mut is_sound) = (cluster.has_leader != Some(false), cluster.problem.is_none());
+    for node in cluster.members {
+        let fault = fault(&node, has_leader);
+        is_sound &= fault.is_none();
+        let (member, number) = (node.member, |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string()));
+        let fields = [member.id, member.url, member.role, number(member.lag), number(member.last_contact_ms), fault.unwrap_or("ok".into())];
+        writeln!(io::stdout(), "{}", fields.map(|field| escape(field.as_bytes())).join("\t"))?;
     }
-    Ok(Exit::Ok)
+    if let Some(problem) = cluster.problem {
+        writeln!(io::stderr(), "{}", escape(problem.as_bytes()))?;
+    }
+    Ok(if has_leader && (is_sound || !is_strict) { Exit::Ok } else { Exit::Absent })
+}
+
+/// What is wrong with a node, in words.
+fn fault(node: &MemberHealth, has_leader: bool) -> Option<String> {
+    node.problem.clone().or_else(|| match (node.member.role.as_str(), node.member.lag) {
+        _ if !has_leader => Some("cut off from a majority".to_owned()),
+        ("learner", _) => Some("it is given the data".to_owned()),
+        (_, Some(0)) => None,
+        _ => Some("it is catching up".to_owned()),
+    })
+}
+
+/// The id of the member that an argument names by its URL; any other argument is left for the server to judge.
+async fn id_of(client: &Client, name: &str) -> anyhow::Result<String> {
+    if !name.contains(':') {
+        return Ok(name.to_owned());
+    }
+    let address = |url: &str| url.rsplit("://").next().unwrap_or(url).trim_end_matches('/').trim_end_matches("/kv-store/v1").to_owned();
+    let member = client.members().await.map_err(explain)?.into_iter().find(|member| address(&member.url) == address(name));
+    Ok(member.with_context(|| format!("no member has the URL {name}; `kvstore cluster status` lists them"))?.id)
+}
+
+/// A lost node that stays a member raises the majority without serving it.
+async fn warn_of_silent_members(client: &Client) -> io::Result<()> {
+    let members = client.cluster_health().await.map(|cluster| cluster.members).unwrap_or_default();
+    for MemberHealth { member, .. } in
+        members.into_iter().filter(|node| node.reachable == Some(false) && node.member.last_contact_ms.is_some())
+    {
+        let advice = format!(
+            "{} does not answer, and still counts for the majority; if it is lost: kvstore cluster remove {}",
+            member.url, member.id
+        );
+        writeln!(io::stderr(), "{}", escape(advice.as_bytes()))?;
+    }
+    Ok(())
 }
 
 /// Opens the data directory of a stopped server, and says where other nodes reach it, as far as the settings tell.
 fn offline(given: Given) -> anyhow::Result<(Settings, EmbeddedConfig, Option<String>)> {
     let settings: Settings = given.resolve()?;
+    #[cfg(feature = "mutants")]
+    settings.mutant.clone().into_iter().for_each(kvstore_embedded::mutate);
     let url = settings
         .node_url
         .as_ref()
@@ -118,6 +181,9 @@ fn offline(given: Given) -> anyhow::Result<(Settings, EmbeddedConfig, Option<Str
 
 fn init(given: Given) -> anyhow::Result<Exit> {
     let (settings, config, url) = offline(given)?;
+    if let Some(weakness) = settings.weak_secret() {
+        bail!(weakness);
+    }
     let url = match url {
         Some(url) => url,
         None if settings.listen.ip().is_unspecified() => {

@@ -12,6 +12,9 @@ const NAME: &str = "REPLICA_NODES";
 /// With one more node, no more of them may fail.
 const CLUSTER_SIZES: [usize; 2] = [3, 5];
 
+/// The handshake gives any caller a keyed hash, against which a short secret can be guessed offline.
+const SECRET_BYTES_MIN: usize = 16;
+
 /// An element of the JSON form.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -65,6 +68,14 @@ impl Settings {
             "other machines can reach this address: give all nodes of the cluster one KVSTORE_CLUSTER_SECRET"
         );
         Ok(Some(nodes))
+    }
+
+    /// What is wrong with the cluster's secret, where other machines can reach this node.
+    pub(crate) fn weak_secret(&self) -> Option<String> {
+        self.cluster_secret.as_ref().filter(|secret| secret.len() < SECRET_BYTES_MIN && !self.listen.ip().is_loopback())?;
+        Some(format!(
+            "KVSTORE_CLUSTER_SECRET has fewer than {SECRET_BYTES_MIN} bytes, and could be guessed; make one with `openssl rand -hex 16`"
+        ))
     }
 
     /// How other nodes are spoken to.

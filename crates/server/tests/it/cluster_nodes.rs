@@ -39,7 +39,12 @@ impl Nodes {
 
     /// `kvstore serve` for a node with these in its `REPLICA_NODES`.
     pub(crate) fn command(&self, node: usize, all: &[usize]) -> Command {
-        let mut command = kvstore(&["serve", "--listen", &self.address(node), "--data-dir"]);
+        self.command_of(kvstore(&[]), node, all)
+    }
+
+    /// The same with another binary.
+    pub(crate) fn command_of(&self, mut command: Command, node: usize, all: &[usize]) -> Command {
+        command.args(["serve", "--listen", &self.address(node), "--data-dir"]);
         let all: Vec<_> = all.iter().map(|node| self.address(*node)).collect();
         command.arg(self.data(node)).env("REPLICA_NODES", all.join(","));
         command

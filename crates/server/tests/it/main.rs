@@ -15,6 +15,8 @@ mod cluster_feed;
 mod cluster_growth;
 mod cluster_nodes;
 mod cluster_stalls;
+mod cluster_status;
+mod cluster_upgrade;
 mod compat;
 mod config;
 mod data_browser;

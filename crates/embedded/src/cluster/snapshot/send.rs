@@ -45,7 +45,7 @@ impl Recipient<'_> {
 
     /// Finds out whether the node is there, and its version.
     pub(super) async fn reach(&self) -> io::Result<()> {
-        tokio::time::timeout(PIECE_WAIT_MAX, self.peers.poll(self.id, self.url)).await?.map(drop).map_err(io::Error::other)
+        tokio::time::timeout(PIECE_WAIT_MAX, self.peers.poll(self.id, self.url, None)).await?.map(drop).map_err(io::Error::other)
     }
 
     /// Asks whether it has room for a copy of this size.

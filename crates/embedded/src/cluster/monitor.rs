@@ -1,0 +1,102 @@
+//! A node's background loops: polls and what follows from them, links, upkeep of its disk, and the cluster's metrics. Each is a task of its own,
+//! so that a stalled disk or a silent peer holds up no other.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use kvstore_storage::{ClusterStatus, MemberRole};
+use metrics::gauge;
+use tokio::time::{sleep, timeout};
+
+use super::{handover::HandoverPace, member::Member, replica::Replica};
+
+const POLL_EVERY: Duration = Duration::from_millis(400);
+const UPKEEP_EVERY: Duration = Duration::from_secs(1);
+
+impl<E: Replica> Member<E> {
+    /// Starts the loops, which end as the node stops.
+    pub(super) fn start_monitor(self: &Arc<Self>) {
+        let stopping = || self.stopping.clone();
+        tokio::spawn(stopping().run_until_cancelled_owned(Arc::clone(self).watch_members()));
+        tokio::spawn(stopping().run_until_cancelled_owned(Arc::clone(self).watch_links()));
+        tokio::spawn(stopping().run_until_cancelled_owned(Arc::clone(self).upkeep()));
+    }
+
+    async fn watch_members(self: Arc<Self>) {
+        // Raft has published its membership once it answers.
+        let _ = self.raft.is_initialized().await;
+        let (mut verified, mut pace, mut labelled) = (None, HandoverPace::default(), BTreeSet::new());
+        loop {
+            let answers = self.poll_round().await;
+            self.exclusion.note_membership(self.log.feed.end().store, &self.occupants(&answers).await);
+            self.check_data(&answers, &mut verified).await;
+            self.vetted.cancel();
+            self.place_lead(&mut pace).await;
+            publish(&self.cluster_status(), self.log.raft_log.sync_delay(), &mut labelled);
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    async fn watch_links(self: Arc<Self>) {
+        loop {
+            self.keep_links().await;
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    async fn upkeep(self: Arc<Self>) {
+        loop {
+            let member = Arc::clone(&self);
+            let looked = tokio::task::spawn_blocking(move || {
+                kvstore_storage::metrics::publish(member.engine.stats());
+                member.log_ends.save();
+                member.engine.look_after_disk()
+            });
+            match looked.await {
+                Ok(Err(error)) if self.engine.is_stuck() => self.state.fail(error.to_string()),
+                Ok(Err(error)) => tracing::warn!(%error, "the disk of this node takes no writes"),
+                _ => {}
+            }
+            self.bound_log().await;
+            self.finish_change().await;
+            if let (Ok(Err(fatal)), false) = (timeout(UPKEEP_EVERY, self.raft.is_initialized()).await, self.stopping.is_cancelled()) {
+                self.state.fail(fatal.to_string());
+            }
+            sleep(UPKEEP_EVERY).await;
+        }
+    }
+}
+
+pub(super) fn describe_metrics() {
+    metrics::describe_gauge!("kvstore_cluster_has_leader", "1 where this node reaches a leader and a majority.");
+    metrics::describe_gauge!("kvstore_cluster_is_leader", "1 where this node is that leader.");
+    metrics::describe_gauge!("kvstore_cluster_term", "The Raft term; it grows with each election.");
+    metrics::describe_counter!("kvstore_cluster_leader_changes_total", "Leaderships that this node has seen begin.");
+    metrics::describe_gauge!("kvstore_cluster_voters", "Members with a vote.");
+    metrics::describe_gauge!("kvstore_cluster_nodes_to_spare", "How many more nodes may fail before writes stop.");
+    metrics::describe_gauge!("kvstore_cluster_lag_entries", "Entries of the log that a member is behind.");
+    metrics::describe_gauge!("kvstore_cluster_node_reachable", "1 where a member answers this node.");
+    metrics::describe_gauge!("kvstore_cluster_sync_delay_seconds", "How long an append to this node's log waits for the disk.");
+    metrics::describe_counter!("kvstore_cluster_misplaced_total", "Entries of the log that were passed over.");
+    metrics::counter!("kvstore_cluster_leader_changes_total").increment(0);
+    metrics::counter!("kvstore_cluster_misplaced_total").increment(0);
+}
+
+/// `labelled` has the URLs of the last call. A series can't be removed, so those of a former member become NaN, which fires no alert.
+fn publish(cluster: &ClusterStatus, sync_delay: Duration, labelled: &mut BTreeSet<String>) {
+    let (leader, own) = (cluster.leader().map(|leader| leader.id), cluster.nodes.first().map(|own| own.id));
+    gauge!("kvstore_cluster_has_leader").set(u8::from(leader.is_some()));
+    gauge!("kvstore_cluster_is_leader").set(u8::from(leader.is_some() && leader == own));
+    gauge!("kvstore_cluster_term").set(cluster.term as f64);
+    gauge!("kvstore_cluster_voters").set(cluster.nodes.iter().filter(|node| node.role != MemberRole::Learner).count() as f64);
+    gauge!("kvstore_cluster_nodes_to_spare").set(cluster.nodes_to_spare() as f64);
+    gauge!("kvstore_cluster_sync_delay_seconds").set(sync_delay);
+    let set = |url: &str, lag: f64, reachable: f64| {
+        gauge!("kvstore_cluster_lag_entries", "node" => url.to_owned()).set(lag);
+        gauge!("kvstore_cluster_node_reachable", "node" => url.to_owned()).set(reachable);
+    };
+    let before = std::mem::replace(labelled, cluster.nodes.iter().map(|node| node.url.clone()).collect());
+    before.difference(labelled).for_each(|url| set(url, f64::NAN, f64::NAN));
+    for node in &cluster.nodes {
+        set(&node.url, node.lag.map_or(f64::NAN, |lag| lag as f64), u8::from(node.is_reachable()).into());
+    }
+}

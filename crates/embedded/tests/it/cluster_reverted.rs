@@ -1,0 +1,157 @@
+//! Disks that were put back from an older image, and `recover` where the majority is lost.
+
+use std::{fs, path::Path};
+
+use kvstore_embedded::{EmbeddedConfig, recover_cluster};
+use kvstore_storage::{OpenError, StoreState};
+use kvstore_types::{Consistency, Key, Projection};
+use tempfile::TempDir;
+
+use crate::{
+    cluster_rig::{Rig, once_free, until},
+    fixtures::copy_dir,
+};
+
+/// Three nodes that have `later`, and an image of the second from before that.
+async fn with_an_image(image: &Path) -> Rig {
+    let mut rig = Rig::three().await;
+    rig.stop(1).await;
+    rig.wait_until_free(1).await;
+    copy_dir(&rig.data(1), image).expect("copied");
+    rig.start(1).await;
+    rig.write(1, "between", "1").await;
+    // The second node is needed for the next write.
+    rig.stop(2).await;
+    rig.write(1, "later", "2").await;
+    until("the first node knows how far the second is", async || {
+        let ends = fs::read_to_string(rig.data(0).join("LOG_ENDS")).unwrap_or_default();
+        let index =
+            |node| ends.lines().find(|line| line.starts_with(&format!("{:016x}", rig.id(node))))?.rsplit(' ').next()?.parse::<u64>().ok();
+        let applied = rig.node(0).changes_end().expect("a cursor").record;
+        [index(0), index(1)] == [Some(applied - 1); 2]
+    })
+    .await;
+    rig
+}
+
+async fn put_back(rig: &mut Rig, image: &Path) {
+    rig.stop(1).await;
+    rig.empty_directory(1).await;
+    copy_dir(image, &rig.data(1)).expect("copied");
+}
+
+async fn stays_out(rig: &Rig) {
+    until("it says that its log went back", async || rig.node(1).status().problem.is_some_and(|problem| problem.contains("log went back")))
+        .await;
+    assert_eq!(rig.node(1).status().state, StoreState::Unreachable);
+    let key = Key::new("later").expect("a key");
+    for consistency in [Consistency::Linearizable, Consistency::Stale] {
+        rig.node(1).read(&key, Projection::Full, consistency).await.expect_err("it must not serve");
+    }
+}
+
+/// It was a healthy voter again, without a line in any log.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_from_an_older_image_stays_out() {
+    let dir = TempDir::new().expect("a directory");
+    let image = dir.path().join("image");
+    let mut rig = with_an_image(&image).await;
+    put_back(&mut rig, &image).await;
+    // What the first node knows outlives its restart.
+    rig.stop(0).await;
+    for node in 0..3 {
+        rig.start(node).await;
+    }
+    stays_out(&rig).await;
+    assert_eq!(rig.read(2, "later").await.as_deref(), Some("2"));
+    until("no node is to spare", async || {
+        rig.cluster(0).nodes.iter().any(|member| member.is_excluded) && rig.cluster(0).nodes_to_spare() == 0
+    })
+    .await;
+    // So does the verdict, without the node that had the evidence.
+    for node in 0..3 {
+        rig.stop(node).await;
+    }
+    rig.start(1).await;
+    stays_out(&rig).await;
+}
+
+/// The node that still had the write answered "no leader" for good, and all called themselves healthy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_alone_has_committed_writes_sets_them_aside_and_joins_empty() {
+    let dir = TempDir::new().expect("a directory");
+    let image = dir.path().join("image");
+    let mut rig = with_an_image(&image).await;
+    let former = rig.id(0);
+    put_back(&mut rig, &image).await;
+    rig.stop(0).await;
+    // The third node's knowledge would keep the second out.
+    rig.wait_until_free(2).await;
+    fs::remove_file(rig.data(2).join("LOG_ENDS")).expect("there was one");
+    rig.start(1).await;
+    rig.start(2).await;
+    for _ in 0..3 {
+        // Each leadership raises the term, past that of the lost write.
+        let next = 3 - rig.leader().await;
+        let lead = || rig.node(next).change_members(kvstore_storage::MembershipChange::Lead { id: rig.id(next) });
+        until("the lead moves", async || lead().await.is_ok()).await;
+    }
+    assert_eq!(rig.read(2, "later").await, None, "no Raft survives this");
+
+    rig.start(0).await;
+    until("it asks to be opened again", async || rig.node(0).can_be_reopened()).await;
+    rig.stop(0).await;
+    rig.start(0).await;
+    assert_ne!(rig.id(0), former);
+    until("it has replaced its former self", async || {
+        rig.cluster(1).voter_sets == [(0..3).map(|node| rig.id(node)).collect::<std::collections::BTreeSet<_>>()]
+    })
+    .await;
+    assert_eq!(rig.read(0, "first").await.as_deref(), Some("1"));
+
+    // What was set aside is a data directory, and has the write.
+    let (mut alone, aside) = (Rig::empty(), rig.data(0).join(format!("damaged/node-{former:016x}")));
+    copy_dir(&aside, &alone.data(0)).expect("copied");
+    recover(&alone.config(0)).await.expect("recovered");
+    alone.start(0).await;
+    assert_eq!(alone.read(0, "later").await.as_deref(), Some("2"));
+}
+
+async fn recover(config: &EmbeddedConfig) -> Result<(), OpenError> {
+    once_free(|| recover_cluster(config, None)).await
+}
+
+/// A client that held the lost write's revision passed its condition on a value that it never saw.
+#[tokio::test(flavor = "multi_thread")]
+async fn revisions_of_lost_writes_are_not_given_again_after_recover() {
+    let mut rig = Rig::three().await;
+    rig.stop(2).await;
+    rig.write(0, "k", "lost").await;
+    let lost = rig.node(0).applied_revision();
+    rig.stop(0).await;
+    rig.stop(1).await;
+    recover(&rig.config(2)).await.expect("recovered");
+    rig.start(2).await;
+    rig.write(2, "k", "new").await;
+    assert!(rig.node(2).applied_revision() > lost, "{lost} was given before");
+}
+
+/// From then on `recover` and `serve` advised to remove the last copy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recover_that_failed_half_way_can_be_repeated() {
+    let mut rig = Rig::three().await;
+    for node in 0..3 {
+        rig.stop(node).await;
+    }
+    let obstacle = rig.data(0).join("IDENTITY.new");
+    fs::create_dir(&obstacle).expect("a directory");
+    let failed = recover(&rig.config(0)).await.expect_err("the identity can't be written");
+    let refused = rig.try_start(0, |_| {}).await.expect_err("half recovered");
+    for said in [failed.to_string(), refused.to_string()] {
+        assert!(said.contains("kvstore cluster recover") && !said.contains("remove"), "{said}");
+    }
+    fs::remove_dir(&obstacle).expect("removed");
+    recover(&rig.config(0)).await.expect("the second try");
+    rig.start(0).await;
+    assert_eq!(rig.read(0, "first").await.as_deref(), Some("1"));
+}
