@@ -43,7 +43,7 @@ macro_rules! own {
     };
 }
 
-pub(crate) static ASSETS: [Asset; 42] = [
+pub(crate) static ASSETS: [Asset; 43] = [
     own!("admin/admin.css", CSS),
     own!("admin/api.js", JAVASCRIPT),
     own!("admin/bytes.js", JAVASCRIPT),
@@ -84,6 +84,7 @@ pub(crate) static ASSETS: [Asset; 42] = [
     own!("redoc.css", CSS),
     own!("redoc.js", JAVASCRIPT),
     asset("redoc.standalone.js", JAVASCRIPT, include_bytes!("../web/vendor/redoc/redoc.standalone.js")),
+    own!("schema.js", JAVASCRIPT),
     asset("swagger-ui-bundle.js", JAVASCRIPT, include_bytes!("../web/vendor/swagger-ui/swagger-ui-bundle.js")),
     asset("swagger-ui.css", CSS, include_bytes!("../web/vendor/swagger-ui/swagger-ui.css")),
 ];

@@ -1,5 +1,6 @@
 // Swagger UI on this server's own schema.
-"use strict";
+
+import { shownSchema } from "./schema.js";
 
 const dark = matchMedia("(prefers-color-scheme: dark)");
 const follow = () => document.documentElement.classList.toggle("dark-mode", dark.matches);
@@ -7,7 +8,7 @@ dark.addEventListener("change", follow);
 follow();
 
 SwaggerUIBundle({
-  url: "../schema/",
+  spec: await shownSchema(),
   dom_id: "#docs",
   deepLinking: true,
   docExpansion: "list",

@@ -18,6 +18,20 @@ use crate::{
 
 /// The page, with places for what differs from server to server.
 const PAGE: &str = include_str!("../../web/index.html");
+/// The places that are filled only where the server asks for a token, each with its HTML.
+const WITH_TOKEN: [(&str, &str); 7] = [
+    ("{{token}}", " -H &quot;Authorization: Bearer $KVSTORE_TOKEN&quot;"),
+    ("{{token_line}}", "\n  -H &quot;Authorization: Bearer $KVSTORE_TOKEN&quot; \\"),
+    ("{{javascript_token}}", ", { token: process.env.KVSTORE_TOKEN }"),
+    ("{{python_import}}", "import os\n"),
+    ("{{python_token}}", ", token=os.environ[&quot;KVSTORE_TOKEN&quot;]"),
+    (
+        "{{token_note}}",
+        "<p class=\"quiet\">This server asks for its token: put it into <code>KVSTORE_TOKEN</code> in your shell first. \
+        In Swagger UI it goes under Authorize.</p>",
+    ),
+    ("{{metrics_note}}", "; it asks for the token"),
+];
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -92,18 +106,9 @@ fn page(api: &Api<'_>, request: &Request) -> String {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let node = api.options.node_url.strip_suffix("/kv-store/v1").unwrap_or(&api.options.node_url);
     let origin = host.map_or_else(|| node.to_owned(), |host| format!("{}://{host}", api.options.scheme()));
-    let (token, note, metrics) = if api.needs_token {
-        let note = "<p class=\"quiet\">This server asks for its token: put it into <code>KVSTORE_TOKEN</code> in your shell first. \
-            In Swagger UI it goes under Authorize.</p>";
-        (" -H \"Authorization: Bearer $KVSTORE_TOKEN\"", note, "; it asks for the token")
-    } else {
-        ("", "", "")
-    };
-    PAGE.replace("{{version}}", env!("CARGO_PKG_VERSION"))
-        .replace("{{token_note}}", note)
-        .replace("{{metrics_note}}", metrics)
-        .replace("{{token}}", &escaped(token))
-        .replace("{{origin}}", &escaped(&origin))
+    let page = PAGE.replace("{{version}}", env!("CARGO_PKG_VERSION"));
+    let page = WITH_TOKEN.iter().fold(page, |page, (place, html)| page.replace(place, if api.needs_token { html } else { "" }));
+    page.replace("{{origin}}", &escaped(&origin))
 }
 
 /// A text as HTML shows it.

@@ -131,6 +131,8 @@ enum File {
     RedocJs,
     #[serde(rename = "redoc.standalone.js")]
     Redoc,
+    #[serde(rename = "schema.js")]
+    SchemaJs,
     #[serde(rename = "swagger-ui-bundle.js")]
     SwaggerUi,
     #[serde(rename = "swagger-ui.css")]

@@ -3,12 +3,14 @@
 use std::{
     io::{BufRead, BufReader, Write},
     net::TcpListener,
+    process::Command,
 };
 
 use serde_json::Value;
 
 use crate::{
     chromium::Browser,
+    clients,
     running::{Server, expect_exit, kvstore, run},
 };
 
@@ -23,6 +25,22 @@ fn expect_quiet(browser: &Browser, server: &Server, what: &str) {
     assert!(requests.iter().filter(|url| url.starts_with(&server.url)).count() >= 3, "{what}: only {requests:?} were asked for");
     let foreign: Vec<_> = requests.into_iter().filter(|url| !own(url)).collect();
     assert!(foreign.is_empty(), "{what} asked {foreign:?}");
+}
+
+/// Runs code that a page offers to copy, as if the clients were installed; gives what it prints.
+pub(crate) fn run_example(language: &str, code: &str, token: &str) -> String {
+    let folder = tempfile::tempdir().expect("a folder");
+    let scope = folder.path().join("node_modules/@kvstore");
+    std::fs::create_dir_all(&scope).expect("a folder");
+    std::os::unix::fs::symlink(clients::folder("js"), scope.join("client")).expect("a link");
+    let (program, arguments) = match language {
+        "javascript" => ("node".into(), &["--input-type=module", "--eval"][..]),
+        "python" => (clients::python_environment().join("bin/python"), &["-Bc"][..]),
+        _ => ("sh".into(), &["-ec"][..]),
+    };
+    let mut command = Command::new(program);
+    command.args(arguments).arg(code).current_dir(folder.path()).env("KVSTORE_TOKEN", token).env("PYTHONPATH", clients::folder("python"));
+    expect_exit(&run(command, b""), 0)
 }
 
 /// Opens an operation in Swagger UI, fills its form in, and executes it; gives the status of the answer.
@@ -60,8 +78,13 @@ fn swagger_ui_shows_every_operation_and_tries_them_out_with_the_token_that_was_t
     browser.wait("Swagger UI", "document.querySelectorAll('.opblock').length > 0");
     let schema = server.http_get("/kv-store/schema/");
     let schema: Value = serde_json::from_str(schema.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
-    let operations: usize = schema["paths"].as_object().expect("paths").values().map(|item| item.as_object().expect("an item").len()).sum();
-    assert_eq!(browser.run("return document.querySelectorAll('.opblock').length"), operations, "an operation each");
+    let methods = schema["paths"].as_object().expect("paths").values().flat_map(|item| item.as_object().expect("an item").keys());
+    let operations = methods.filter(|method| *method != "head").count();
+    assert_eq!(
+        browser.run("return document.querySelectorAll('.opblock').length"),
+        operations,
+        "an operation each, and no GET again as HEAD"
+    );
     browser.picture("swagger");
 
     assert_eq!(try_out(&browser, "put_value", &[("key", "a/b")], Some("{\"value\": \"1\"}")), "401", "without a token");
@@ -107,15 +130,21 @@ fn redoc_and_the_landing_page_render() {
     browser.picture("redoc-search");
     browser.run("document.querySelector('[data-section-id=\"tag/values/operation/put_value\"]').scrollIntoView()");
     browser.picture("redoc");
+    assert_eq!(browser.run("return document.querySelector('.operation-type.head')"), Value::Null, "no GET again as HEAD");
+    browser.prefer("dark");
+    let colours = "[getComputedStyle(document.body).backgroundColor, getComputedStyle(document.querySelector('.redoc-wrap')).color]";
+    browser.wait("light text on a dark page", &format!("{colours}.join() === 'rgb(26, 34, 33),rgb(230, 237, 236)'"));
+    browser.picture("redoc-dark");
     expect_quiet(&browser, &server, "ReDoc");
+    browser.prefer("light");
+    browser.wait("a light page", &format!("{colours}.join() === 'rgb(255, 255, 255),rgb(22, 32, 31)'"));
 
-    browser.open(&server.url);
-    browser.wait("the landing page", "document.getElementById('copy')?.hidden === false");
+    browser.click(".bar .home");
+    browser.wait("the landing page", "document.getElementById('choices')?.hidden === false");
     let command = browser.run("return document.getElementById('command').innerText");
     let command = command.as_str().expect("a command");
     assert!(command.starts_with(&format!("curl -X PUT {}/kv-store/v1/kv/hello/", server.url)), "{command}");
-    let output = std::process::Command::new("sh").args(["-ec", command]).output().expect("a shell");
-    let said = expect_exit(&output, 0);
+    let said = run_example("curl", command, "");
     assert_eq!(said.matches("\"value\":\"world\"").count(), 2, "what is to copy stores and reads: {said}");
     assert_eq!(browser.run("return document.querySelector('h1').innerText"), "kvstore");
     browser.picture("landing");
@@ -123,8 +152,33 @@ fn redoc_and_the_landing_page_render() {
     browser.picture("landing-dark");
     browser.resize(400, 900);
     assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth"), true, "it fits on a telephone");
+    assert_eq!(
+        browser.run("const { scrollWidth, clientWidth } = command.parentElement; return scrollWidth <= clientWidth"),
+        true,
+        "it is cut"
+    );
     browser.picture("landing-narrow");
     expect_quiet(&browser, &server, "the landing page");
+    drop(browser);
+    server.stop();
+}
+
+#[test]
+fn the_examples_and_recipes_of_the_landing_page_run() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
+    let browser = Browser::start();
+    browser.open(&server.url);
+    for (button, language, printed) in [(1, "curl", "\"value\":\"world\""), (2, "javascript", "world\n"), (3, "python", "world\n")] {
+        browser.click(&format!(".languages button:nth-child({button})"));
+        let code = browser.run("return document.querySelector('.example:not([hidden]) pre').innerText");
+        let said = run_example(language, code.as_str().expect("code"), "s3cret");
+        assert!(said.contains(printed) && !said.contains("problem"), "{language}: {said}");
+    }
+    let code =
+        browser.run("return [...document.querySelectorAll('#javascript, .recipes code')].map((code) => code.textContent).join('\\n')");
+    run_example("javascript", code.as_str().expect("code"), "s3cret");
+    assert_eq!(expect_exit(&server.client(&["get", "session:1", "--token", "s3cret"], b""), 0), r#"{"user":"ada","page":7}"#);
     drop(browser);
     server.stop();
 }

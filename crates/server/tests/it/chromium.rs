@@ -98,9 +98,9 @@ impl Chromium {
         let address = format!("127.0.0.1:{}", port.expect("chromedriver tells its port"));
         let mut browser = Self { driver, address, session: String::new(), profile };
         let data = format!("--user-data-dir={}", browser.profile.path().join("data").display());
-        let options = [
+        let size = format!("--window-size={WIDTH},{HEIGHT}");
+        let mut options = vec![
             "--headless",
-            "--no-sandbox",
             "--disable-gpu",
             "--disable-quic",
             "--disable-dev-shm-usage",
@@ -109,9 +109,11 @@ impl Chromium {
             "--disable-component-update",
             "--disable-sync",
             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-            &format!("--window-size={WIDTH},{HEIGHT}"),
+            &size,
             &data,
         ];
+        // Chromium refuses to run as root with its sandbox.
+        options.extend(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
         let millis = u64::try_from(DEADLINE.as_millis()).expect("a deadline in milliseconds");
         let wanted = json!({
             "goog:chromeOptions": { "args": options },

@@ -1,0 +1,10 @@
+// The OpenAPI document as Swagger UI and ReDoc show it.
+
+/** Without the HEAD operations, which repeat those of GET, and for the path by which this page came. */
+export async function shownSchema() {
+  const schema = await (await fetch("../schema/")).json();
+  for (const operations of Object.values(schema.paths)) delete operations.head;
+  schema.info.description += "\n\nEvery GET can be sent as HEAD, for its headers alone. The [schema](../schema/) lists those operations too.";
+  schema.servers[0].url = new URL("../..", location.href).href.slice(0, -1);
+  return schema;
+}
