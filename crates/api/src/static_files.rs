@@ -43,19 +43,23 @@ macro_rules! own {
     };
 }
 
-pub(crate) static ASSETS: [Asset; 43] = [
+pub(crate) static ASSETS: [Asset; 63] = [
+    own!("admin/access.js", JAVASCRIPT),
+    own!("admin/account.js", JAVASCRIPT),
     own!("admin/admin.css", CSS),
     own!("admin/api.js", JAVASCRIPT),
+    own!("admin/batches.js", JAVASCRIPT),
     own!("admin/bytes.js", JAVASCRIPT),
     own!("admin/clipboard.js", JAVASCRIPT),
     own!("admin/conflict.js", JAVASCRIPT),
+    own!("admin/counts.js", JAVASCRIPT),
+    own!("admin/deletion.js", JAVASCRIPT),
     own!("admin/dialogs.js", JAVASCRIPT),
     own!("admin/drop.js", JAVASCRIPT),
     own!("admin/editor.js", JAVASCRIPT),
     own!("admin/entry.js", JAVASCRIPT),
     own!("admin/feed.js", JAVASCRIPT),
     own!("admin/icons.js", JAVASCRIPT),
-    own!("admin/import.js", JAVASCRIPT),
     own!("admin/json.js", JAVASCRIPT),
     own!("admin/keys.js", JAVASCRIPT),
     own!("admin/list-model.js", JAVASCRIPT),
@@ -67,10 +71,26 @@ pub(crate) static ASSETS: [Asset; 43] = [
     own!("admin/place.js", JAVASCRIPT),
     asset("admin/preact.js", JAVASCRIPT, include_bytes!("../web/vendor/preact/preact.js")),
     own!("admin/previews.js", JAVASCRIPT),
+    own!("admin/rows.js", JAVASCRIPT),
     own!("admin/shared.js", JAVASCRIPT),
+    own!("admin/snippets.js", JAVASCRIPT),
+    own!("admin/stored.js", JAVASCRIPT),
     own!("admin/text.js", JAVASCRIPT),
     own!("admin/tokens.js", JAVASCRIPT),
-    own!("admin/transfer.js", JAVASCRIPT),
+    own!("admin/transfer/csv.js", JAVASCRIPT),
+    own!("admin/transfer/export-dialog.js", JAVASCRIPT),
+    own!("admin/transfer/export.js", JAVASCRIPT),
+    own!("admin/transfer/files.js", JAVASCRIPT),
+    own!("admin/transfer/guards.js", JAVASCRIPT),
+    own!("admin/transfer/import-dialog.js", JAVASCRIPT),
+    own!("admin/transfer/import.js", JAVASCRIPT),
+    own!("admin/transfer/items.js", JAVASCRIPT),
+    own!("admin/transfer/json-import.js", JAVASCRIPT),
+    own!("admin/transfer/member-cells.js", JAVASCRIPT),
+    own!("admin/transfer/numbers.js", JAVASCRIPT),
+    own!("admin/transfer/other-stores.js", JAVASCRIPT),
+    own!("admin/transfer/table-header.js", JAVASCRIPT),
+    own!("admin/transfer/table-import.js", JAVASCRIPT),
     own!("admin/tree.js", JAVASCRIPT),
     own!("admin/unsaved.js", JAVASCRIPT),
     own!("admin/value-actions.js", JAVASCRIPT),
@@ -144,7 +164,7 @@ mod tests {
 
     #[test]
     fn every_file_of_the_pages_is_served() {
-        for folder in ["", "admin/"] {
+        for folder in ["", "admin/", "admin/transfer/"] {
             let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web").join(folder);
             let own = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap());
             for entry in own.filter(|entry| entry.file_type().unwrap().is_file()) {

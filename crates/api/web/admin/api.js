@@ -1,16 +1,20 @@
 // The data browser's calls of the API: one function for each. It knows no element of the page.
 
+import { elements, members } from "./json.js";
 import { Shared } from "./shared.js";
 
 /** Relative to the page, which a proxy may serve under another path. */
 const V1 = new URL("../v1/", location.href.split("#")[0]).href;
+/** The URL that clients take. */
+export const SERVER = new URL("../../", V1).href.slice(0, -1);
 const KV = `${V1}kv/`;
 const TOKEN = "kvstore-token";
+const PREVIEW_BYTES = 200;
+/** Keys that are read at once; few, since each value may be large. */
+const READ_KEYS = 100;
 
 /** Whether the server answers. */
 export const reachable = new Shared(true);
-/** Whether the token may write; true until a write was refused. */
-export const writable = new Shared(true);
 
 /** An error of the server. */
 export class Refused extends Error {
@@ -27,11 +31,18 @@ export class Unreachable extends Error {
   }
 }
 
-/** Whether this tab has a token. */
-export const hasToken = new Shared(sessionStorage.getItem(TOKEN) !== null);
+/** The token of this tab, or null. */
+export const currentToken = new Shared(sessionStorage.getItem(TOKEN));
 /** Asks for the token; set by the page. */
 export const login = { ask: async () => null };
 let asked = null;
+
+/** Forgets the token, and all that was read with it. */
+export function logOut() {
+  sessionStorage.removeItem(TOKEN);
+  history.replaceState(null, "", "#");
+  location.reload();
+}
 
 async function send(path, options) {
   let answer;
@@ -59,7 +70,7 @@ async function call(path, options = {}) {
       const typed = await asked;
       if (typed) {
         sessionStorage.setItem(TOKEN, typed);
-        hasToken.set(true);
+        currentToken.set(typed);
       }
     } else if (answer.status === 429) {
       // The token has a rate, and nothing was done.
@@ -67,10 +78,7 @@ async function call(path, options = {}) {
     } else if (answer.ok) {
       return answer;
     } else {
-      const problem = await answer.json().catch(() => ({}));
-      // It ends with a key where the token may write others.
-      if (problem.detail === "The right write is missing.") writable.set(false);
-      throw new Refused(answer.status, problem);
+      throw new Refused(answer.status, await answer.json().catch(() => ({})));
     }
   }
 }
@@ -80,21 +88,23 @@ const json = async (parameters, options) => (await call(`${KV}?${query(parameter
 
 /** A page of keys, without values. With a delimiter, keys that go on behind it are left to their folder. */
 export const keys = (range, signal) => json({ limit: 200, ...range, keys_only: true }, { signal });
+/** The same with the size and the beginning of each value. */
+export const previews = (range, signal) => json({ limit: 200, ...range, preview: PREVIEW_BYTES }, { signal });
 /** A page of folders. */
 export const folders = (range, signal) => json({ ...range, folders_only: true }, { signal });
-/** A page of keys that have a text in their names: `contains`. */
-export const search = (range, signal) => keys(range, signal);
 
-/** Counts keys, up to a limit; gives the count and whether there are more. */
-export async function count(range, most, signal) {
+/** Counts a page of the keys below a prefix. */
+export const countPage = (prefix, cursor) => json({ prefix, cursor, count_only: true });
+
+/** Counts all keys below a prefix. */
+export async function count(prefix) {
   let total = 0;
-  for (let cursor = ""; cursor != null && total < most;) {
-    const part = await json({ ...range, cursor, count_only: true, limit: Math.min(10_000, most - total) }, { signal });
-    total += part.count;
-    cursor = part.next_cursor;
-    if (cursor != null && total >= most) return { total, more: true };
+  for (let cursor = ""; cursor != null;) {
+    const page = await countPage(prefix, cursor);
+    total += page.count;
+    cursor = page.next_cursor;
   }
-  return { total, more: false };
+  return total;
 }
 
 /** Deletes the keys below a prefix, or all; tells how many are gone. */
@@ -132,17 +142,17 @@ export async function read(key, { most = Infinity, signal } = {}) {
 
 /** The size of a value, and its first bytes. */
 export async function beginning(key, signal) {
-  const answer = await call(`${KV}?${query({ key, raw: true })}`, { headers: { Range: "bytes=0-199" }, signal }).catch((error) => {
+  const answer = await call(`${KV}?${query({ key, raw: true })}`, { headers: { Range: `bytes=0-${PREVIEW_BYTES - 1}` }, signal }).catch((error) => {
     // An empty value has no first byte.
     if (error.status === 416) return null;
     throw error;
   });
-  if (!answer) return { length: 0, type: null, bytes: new Uint8Array() };
+  if (!answer) return { length: 0, bytes: new Uint8Array() };
   const length = Number(answer.headers.get("Content-Range")?.split("/")[1] ?? answer.headers.get("Content-Length"));
   const reader = answer.body.getReader();
   const { value } = await reader.read();
   reader.cancel();
-  return { length, type: answer.headers.get("Content-Type"), bytes: (value ?? new Uint8Array()).subarray(0, 200) };
+  return { length, bytes: (value ?? new Uint8Array()).subarray(0, PREVIEW_BYTES) };
 }
 
 /** Stores a value where the key has this revision still; 0 is for a key that must be absent. */
@@ -162,10 +172,23 @@ export const remove = (key, revision) => call(`${KV}?${query({ key })}`, { metho
 /** Stores and deletes, all or nothing; each item is a JSON text. */
 export const batch = (items) => call(`${KV}batch/`, { method: "POST", headers: JSON_TYPE, body: `{"items":[${items.join()}]}` });
 
-/** A page of whole entries, as text: its numbers have all their digits. */
-export const entries = async (range) => (await call(`${KV}?${query({ limit: 1000, ...range })}`)).text();
-/** Whole entries of these keys, as text. */
-export const many = async (names) => (await call(`${V1}read/`, { method: "POST", headers: JSON_TYPE, body: JSON.stringify({ keys: names }) })).text();
+/** The whole entries below a prefix, each as JSON text: its numbers have all their digits. */
+export async function* entriesBelow(prefix) {
+  for (let cursor = ""; cursor !== null;) {
+    const page = members(await (await call(`${KV}?${query({ prefix, cursor, limit: 1000 })}`)).text());
+    yield* elements(page.get("results"));
+    cursor = JSON.parse(page.get("next_cursor") ?? "null");
+  }
+}
+
+/** The same of those keys that exist. */
+export async function* entriesOf(names) {
+  for (let from = 0; from < names.length; from += READ_KEYS) {
+    const body = JSON.stringify({ keys: names.slice(from, from + READ_KEYS) });
+    const found = members(await (await call(`${V1}read/`, { method: "POST", headers: JSON_TYPE, body })).text());
+    yield* elements(found.get("results")).filter((entry) => entry !== "null");
+  }
+}
 
 /** Short enough for the seventh window beside each other: browsers have six connections for a server, and each waits on one. */
 const WAIT_SECONDS = 10;
@@ -178,6 +201,7 @@ export const health = async () => (await send(`${V1}health/`, {})).json();
 /** The nodes of the cluster; the one that answers comes first. */
 export const nodes = async () => (await (await call(`${V1}cluster/members/`)).json()).members;
 
+export const access = async () => (await call(`${V1}access/`)).json();
 export const tokens = async () => (await (await call(`${V1}tokens/`)).json()).tokens;
 /** Makes a token; the answer alone has what its bearer sends. */
 export const createToken = async (token) =>

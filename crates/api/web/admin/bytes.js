@@ -1,10 +1,23 @@
 // Values as bytes: whether they are text or a picture, as hexadecimal digits, as files.
 
-const PICTURES = ["image/png", "image/jpeg", "image/gif", "image/webp", "image/avif"];
+/** The pictures that browsers draw and that can hold no script, each with its first bytes. */
+const PICTURES = {
+  "image/png": /^\x89PNG\r\n/u,
+  "image/jpeg": /^\xff\xd8\xff/u,
+  "image/gif": /^GIF8[79]a/u,
+  "image/webp": /^RIFF.{4}WEBP/su,
+  "image/avif": /^.{4}ftypavi[fs]/su,
+};
 const HEX_BYTES = 16 << 10;
+/** A multiple of three, so that pieces join without padding. */
+const BASE64_PIECE_BYTES = 24 << 10;
 
-/** Whether it is a picture that browsers draw, and that can hold no script. */
-export const isPicture = (type) => PICTURES.includes(type);
+/** The media type of a picture, or null. A value without a type of its own is known by its first bytes. */
+export function pictureType(type, bytes) {
+  if (type && type !== "application/octet-stream") return Object.hasOwn(PICTURES, type) ? type : null;
+  const first = String.fromCharCode(...bytes.subarray(0, 12));
+  return Object.keys(PICTURES).find((picture) => PICTURES[picture].test(first)) ?? null;
+}
 
 /** The bytes as text, or null where they are none. */
 export function text(bytes) {
@@ -27,13 +40,15 @@ export function hex(bytes) {
   return rows.join("\n");
 }
 
-export async function base64(bytes) {
-  const reader = new FileReader();
-  const read = new Promise((done, failed) => { Object.assign(reader, { onload: done, onerror: failed }); });
-  reader.readAsDataURL(new Blob([bytes]));
-  await read;
-  return reader.result.slice(reader.result.indexOf(",") + 1);
+export function base64(bytes) {
+  const parts = [];
+  for (let from = 0; from < bytes.length; from += BASE64_PIECE_BYTES) parts.push(btoa(String.fromCharCode(...bytes.subarray(from, from + BASE64_PIECE_BYTES))));
+  return parts.join("");
 }
+
+export const base64OfText = (value) => base64(new TextEncoder().encode(value));
+
+export const fromBase64 = (digits) => Uint8Array.from(atob(digits), (character) => character.charCodeAt(0));
 
 export function saveFile(blob, name) {
   const link = document.createElement("a");

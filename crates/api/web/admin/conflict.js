@@ -39,7 +39,7 @@ export async function resolveConflict({ mine, revision, key }, write) {
   }
   const other = await theirs(key);
   const title = revision ? "Somebody else has changed this value" : "There is a value under this key already";
-  const choice = await open(Conflict, { title, theirs: other.shown, mine, wide: true });
+  const choice = await open(Conflict, { title, theirs: other.shown, mine, width: "wide" });
   if (choice?.keep !== "mine") return choice?.keep ?? null;
   return resolveConflict({ key, mine: choice.text, revision: other.revision }, write);
 }

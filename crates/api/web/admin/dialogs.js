@@ -18,7 +18,7 @@ function Modal({ dialog: { content, properties, closed } }) {
     closed(value);
   };
   useEffect(() => frame.current.showModal(), []);
-  return html`<dialog ref=${frame} class=${properties.wide && "wide"} aria-labelledby="dialog-title" onClose=${() => close(null)}>
+  return html`<dialog ref=${frame} class=${properties.width} aria-labelledby="dialog-title" onClose=${() => close(null)}>
     <${content} ...${properties} close=${close} />
   </dialog>`;
 }
@@ -78,10 +78,39 @@ export function tell(text, isBad = false) {
   forgets = setTimeout(() => message.set(null), isBad ? 15_000 : 4000);
 }
 
-export function Message() {
+const UNDO_MS = 10_000;
+/** Offers beyond this many push the oldest out: each holds values. */
+const UNDOS_MAX = 3;
+const undos = new Shared([]);
+
+const withdraw = (offer) => undos.set(undos.value.filter((other) => other !== offer));
+
+/** Says what was done, with a button that takes it back. Other messages do not displace it. */
+export function offerUndo(text, undo) {
+  const offer = { text, undo };
+  undos.set([...undos.value, offer].slice(-UNDOS_MAX));
+  setTimeout(() => withdraw(offer), UNDO_MS);
+}
+
+/** Takes an offer, by default the latest; gives whether there was one. One that fails is made again. */
+export function takeUndo(offer = undos.value.at(-1)) {
+  if (!offer) return false;
+  withdraw(offer);
+  attempt(() => offer.undo().catch((error) => {
+    offerUndo(offer.text, offer.undo);
+    throw error;
+  }));
+  return true;
+}
+
+export function Messages() {
   const said = useShared(message);
-  return html`<p id="message" role="status" class=${said?.isBad && "bad"} hidden=${!said}>${said?.text}
-    ${said?.isBad && html`<button type="button" class="plain" aria-label="Close" onClick=${() => message.set(null)}>✕</button>`}</p>`;
+  return html`<div class="toasts" role="status">
+    <p id="message" class=${said?.isBad && "bad"} hidden=${!said}>${said?.text}
+      ${said?.isBad && html`<button type="button" class="plain" aria-label="Close" onClick=${() => message.set(null)}>✕</button>`}</p>
+    ${useShared(undos).map((offer) => html`<p class="undo" key=${offer} style=${{ "--lasts": `${UNDO_MS}ms` }}>${offer.text}
+      <button type="button" class="plain" title="Ctrl+Z" onClick=${() => takeUndo(offer)}>Undo</button></p>`)}
+  </div>`;
 }
 
 /** Does something, and says so where it fails; gives undefined then. */

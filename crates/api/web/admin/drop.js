@@ -26,9 +26,9 @@ export function useDrop(take) {
 }
 
 /** Lets the user choose files, and gives them. */
-export function choose({ accept = "", multiple = false } = {}) {
+export function choose({ multiple = false } = {}) {
   return new Promise((chosen) => {
-    const input = Object.assign(document.createElement("input"), { type: "file", accept, multiple });
+    const input = Object.assign(document.createElement("input"), { type: "file", multiple });
     input.addEventListener("change", () => chosen([...input.files]));
     input.addEventListener("cancel", () => chosen([]));
     input.click();

@@ -1,7 +1,7 @@
 // An entry as the page shows it: read with its value, and again whenever it changes.
 
 import * as api from "./api.js";
-import { isPicture, text } from "./bytes.js";
+import { pictureType, text } from "./bytes.js";
 import { news } from "./feed.js";
 import { editable } from "./text.js";
 import { useEffect, useRef, useState } from "./preact.js";
@@ -25,13 +25,14 @@ function withForms(entry) {
   if (!entry.bytes) return { ...entry, forms: [] };
   const found = text(entry.bytes);
   const form = found === null ? null : editable(found, entry.about.content_type);
+  const picture = pictureType(entry.about.content_type, entry.bytes);
   const forms = [
-    isPicture(entry.about.content_type) && "Picture",
+    picture && "Picture",
     found !== null && (form?.document ? "JSON" : "Text"),
     form?.document && /^\s*[{[]/u.test(found) && "Tree",
     "Hex",
   ].filter(Boolean);
-  return { ...entry, text: found, form, forms };
+  return { ...entry, text: found, form, forms, picture };
 }
 
 /** The value of a key, read again as it changes. `draft` is what was typed over it, or null. */

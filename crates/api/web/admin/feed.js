@@ -6,6 +6,10 @@ import { Shared } from "./shared.js";
 
 /** The latest changes, as the feed has them; null where anything may have changed, so that all has to be read again. */
 export const news = new Shared([]);
+/** Publishes what this page has changed, ahead of the feed. */
+export const announce = (changes) => news.set(changes.map((change) => ({ ...change, isOwn: true })));
+/** Has all read again. */
+export const reloadAll = () => news.publish(null);
 /** Whether this server has a feed; over PostgreSQL there is none. */
 export const isLive = new Shared(true);
 
@@ -62,7 +66,7 @@ export async function follow(prefix, signal) {
       if (error.status === 410) {
         cursor = null;
         await begin(prefix).catch(() => {});
-        news.set(null);
+        reloadAll();
       } else if (error.status === 403) return;
       else if (error.name !== "AbortError") await pause(2000);
     } finally {

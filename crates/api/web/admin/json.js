@@ -1,12 +1,37 @@
 // JSON as text: the place of a mistake, layout, colours, parts. Numbers keep the digits that they are written with, so nothing here
 // makes a JavaScript value of a document and writes that out again.
 
-/** A token of valid JSON is a string, a number or a word, or one sign. */
-const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|[^\s"{}[\],:]+|[{}[\],:]/gu;
-
-const SPACE = /[ \t\r\n]*/uy;
-const STRING = /"[^"\\\u0000-\u001f]*(?:\\(?:["\\/bfnrt]|u[\da-fA-F]{4})[^"\\\u0000-\u001f]*)*"/uy;
+const SPACE = /[ \t\r\n]*/y;
 const SCALAR = /(?:-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)(?![\w.+-])/uy;
+
+const AFTER_END = "expected nothing after the end of the document";
+
+/** The place after the string that begins at `from`; 0 where it has no end. A pattern would run out of stack in a string of megabytes. */
+function endOfString(text, from) {
+  for (let at = text.indexOf('"', from + 1); at >= 0; at = text.indexOf('"', at + 1)) {
+    let before = at - 1;
+    while (text[before] === "\\") before -= 1;
+    if ((at - before) % 2) return at + 1;
+  }
+  return 0;
+}
+
+function isString(token) {
+  try {
+    return typeof JSON.parse(token) === "string";
+  } catch {
+    return false;
+  }
+}
+
+/** The tokens of valid JSON, each as `{token, index}`: a string, a number or a word, or one sign. */
+function* tokens(json) {
+  const pattern = /[^\s"{}[\],:]+|\S/g;
+  for (let found = pattern.exec(json); found; found = pattern.exec(json)) {
+    if (found[0] === '"') pattern.lastIndex = endOfString(json, found.index) || json.length;
+    yield { token: json.slice(found.index, pattern.lastIndex), index: found.index };
+  }
+}
 
 /** The first mistake in a JSON text: `{at, line, column, message}`, or null where it is valid. */
 export function mistake(text) {
@@ -18,16 +43,23 @@ export function mistake(text) {
     if (found) at += found[0].length;
     return found !== null;
   };
+  const takeString = () => {
+    const end = text[at] === '"' && endOfString(text, at);
+    return end && isString(text.slice(at, end)) && Boolean(at = end);
+  };
   const takeSign = (signs) => text[at] !== undefined && signs.includes(text[at]) && Boolean(at += 1);
   const name = () => {
-    if (!take(STRING)) return text[at] === '"' ? badString(text, at) : 'expected a name in double quotes';
+    if (!takeString()) return text[at] === '"' ? badString(text, at) : 'expected a name in double quotes';
     take(SPACE);
     return takeSign(":") ? null : 'expected ":" after the name';
   };
   const scalar = () => {
-    if (take(STRING) || take(SCALAR)) return null;
+    if (takeString() || take(SCALAR)) return null;
     if (text[at] === '"') return badString(text, at);
     if (text[at] === "'") return "strings need double quotes";
+    if (/^(?:NaN|-?Infinity)/u.test(text.slice(at, at + 9))) return "JSON has no NaN and no Infinity";
+    if (text[at] === "/" || text[at] === "#") return "JSON has no comments";
+    if (text.startsWith("```", at)) return "the backticks of Markdown are no JSON";
     return text[at] === undefined ? "the document ends too early" : "expected a value";
   };
   /** Reads up to the end of the next scalar, or to that of an empty object or array. */
@@ -51,7 +83,7 @@ export function mistake(text) {
     take(SPACE);
     if (!open.length) {
       if (at === text.length) return null;
-      message = "expected nothing after the end of the document";
+      message = AFTER_END;
     } else if (takeSign(open.at(-1))) open.pop();
     else message = takeSign(",") ? next(false) : `expected "," or "${open.at(-1)}"`;
   }
@@ -60,17 +92,41 @@ export function mistake(text) {
 }
 
 function badString(text, at) {
-  const line = text.slice(at + 1).split("\n", 1)[0];
-  return /^(?:[^"\\]|\\.)*"/u.test(line) ? "a string with an unknown escape or a control character" : "a string without its closing quote";
+  return endOfString(text.slice(at).split("\n", 1)[0], 0) ? "a string with an unknown escape or a control character" : "a string without its closing quote";
 }
 
 export const isJson = (text) => mistake(text) === null;
+
+/** The documents that follow each other in a text, each with the line in which it begins. It throws at a mistake, with its place. */
+export function documents(text) {
+  const found = [];
+  for (let [rest, line] = [text, 1]; ;) {
+    // Files that were joined have a byte order mark each.
+    const [before] = /^\s*/u.exec(rest);
+    [rest, line] = [rest.slice(before.length), line + lineBreaks(before)];
+    if (!rest) return found;
+    const wrong = mistake(rest);
+    if (wrong && wrong.message !== AFTER_END) {
+      // Among lines of JSON, one that is cut off would be blamed on the next.
+      const { line: within, column, message } = (found.length && !lineBreaks(found[0].json) && mistake(rest.split("\n", 1)[0])) || wrong;
+      throw new Error(`Line ${line + within - 1}, column ${column}: ${message}.`);
+    }
+    const json = rest.slice(0, wrong?.at).trimEnd();
+    found.push({ json, line });
+    [rest, line] = [rest.slice(json.length), line + lineBreaks(json)];
+  }
+}
+
+const lineBreaks = (text) => text.split("\n").length - 1;
+
+/** A valid document without its line breaks and the white space around them. No string holds a line break. */
+export const withoutLineBreaks = (json) => json.split(/[\r\n]/u).map((line) => line.trim()).join("");
 
 /** A valid document with a line for each member. */
 export function laidOut(json) {
   const out = [];
   let [depth, before] = [0, ""];
-  for (const [token] of json.matchAll(TOKENS)) {
+  for (const { token } of tokens(json)) {
     const closes = token === "}" || token === "]";
     if (closes) depth -= 1;
     const isEmpty = closes && (before === "{" || before === "[");
@@ -85,11 +141,11 @@ export function laidOut(json) {
 /** A valid document on one line, with spaces after signs where the model has them. */
 export function onOneLine(json, model) {
   const space = (sign) => {
-    for (const { 0: token, index } of model.matchAll(TOKENS)) if (token === sign) return /\s/u.test(model[index + 1] ?? "") ? " " : "";
+    for (const { token, index } of tokens(model)) if (token === sign) return /\s/u.test(model[index + 1] ?? "") ? " " : "";
     return "";
   };
   const [afterColon, afterComma] = [space(":"), space(",")];
-  return Array.from(json.matchAll(TOKENS), ([token]) => token + (token === ":" ? afterColon : token === "," ? afterComma : "")).join("");
+  return Array.from(tokens(json), ({ token }) => token + (token === ":" ? afterColon : token === "," ? afterComma : "")).join("");
 }
 
 /** Parts of a text that may not be valid, each with its class: `[class, text]`. */
@@ -107,13 +163,13 @@ export function coloured(text) {
 }
 
 /** What a valid object or array holds, each part as it is written. */
-function split(json) {
+function split(json, trimmed = (text) => text.trim()) {
   const parts = [];
   let [depth, from, colon] = [0, 0, 0];
-  for (const { 0: token, index } of json.matchAll(TOKENS)) {
+  for (const { token, index } of tokens(json)) {
     const closes = token === "}" || token === "]";
     if (depth === 1 && (closes || token === ",")) {
-      const value = json.slice(colon ? colon + 1 : from, index).trim();
+      const value = trimmed(json.slice(colon ? colon + 1 : from, index));
       if (value) parts.push([colon ? json.slice(from, colon) : "", value]);
       [from, colon] = [index + 1, 0];
     } else if (depth === 1 && token === ":") colon = index;
@@ -128,6 +184,8 @@ function split(json) {
 
 /** The members of an object: a Map of names and JSON texts. */
 export const members = (json) => new Map(split(json).map(([name, value]) => [JSON.parse(name), value]));
+/** The same with the white space around each text: in an answer of the server it is a part of the stored document. */
+export const verbatimMembers = (json) => new Map(split(json, (text) => text).map(([name, value]) => [JSON.parse(name), value]));
 /** The elements of an array, as JSON texts. */
 export const elements = (json) => split(json).map(([, value]) => value);
 /** An object of such members. */

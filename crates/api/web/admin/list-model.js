@@ -1,6 +1,7 @@
 // What the list shows: the folders of a prefix and the keys beside them, or what a search finds. It reads pages, and keeps them in step
 // with changes. It knows no element of the page.
 
+import { readableWithin } from "./access.js";
 import * as api from "./api.js";
 
 /** Folders that are read at once, and for how long: between two of them there may be many keys. */
@@ -9,6 +10,11 @@ const FOLDERS_MS = 3000;
 /** A search goes on by itself until it has this many keys more, or has taken so long. */
 const SEARCH_KEYS = 100;
 const SEARCH_MS = 5000;
+/** The server orders by key alone, so "newest first" reads all keys of a folder: for so long before it asks, keeping so many. */
+const SORT_MS = 15_000;
+const SORTED_KEYS = 10_000;
+const PAGE_KEYS = 200;
+const PAGE_KEYS_MAX = 10_000;
 
 /** Keys are in the order of their code points, not in that of JavaScript. */
 function compare(one, other) {
@@ -18,12 +24,15 @@ function compare(one, other) {
   return right[at] === undefined ? 1 : left[at].codePointAt(0) - right[at].codePointAt(0);
 }
 
+/** Times have one width, so they sort as texts. */
+const newestFirst = (one, other) => (one.updated_at === other.updated_at ? compare(other.key, one.key) : one.updated_at < other.updated_at ? 1 : -1);
+
 /** Where a name belongs in a sorted list, and whether it is there. */
-function find(list, name, nameOf) {
+function find(list, name, nameOf, order) {
   let [from, to] = [0, list.length];
   while (from < to) {
     const middle = (from + to) >> 1;
-    if (compare(nameOf(list[middle]), name) < 0) from = middle + 1;
+    if (order(nameOf(list[middle]), name) < 0) from = middle + 1;
     else to = middle;
   }
   return { at: from, found: from < list.length && nameOf(list[from]) === name };
@@ -42,12 +51,19 @@ export class ListModel {
   isLoading = true;
   /** What went wrong; `more` tries again. */
   error = null;
+  /** In the order "newest": the keys that were read, and whether older ones were dropped. */
+  examined = 0;
+  isTrimmed = false;
+  /** In that order, the keys that changed while pages were read: what a page says of them may be older. */
+  #changed = new Set();
   #readsFolders = false;
   #stop = new AbortController();
   #draw;
 
-  constructor({ prefix, delimiter, search }, draw) {
-    Object.assign(this, { prefix, delimiter, search });
+  constructor({ prefix, delimiter, search, order }, draw) {
+    // `roots` are what the token may read, where that is not the whole folder.
+    Object.assign(this, { prefix, delimiter, search, order, roots: readableWithin(prefix) });
+    if (this.roots) Object.assign(this, { folders: this.roots, nextFolder: null, next: null, isLoading: false });
     this.#draw = () => { if (!this.#stop.signal.aborted) draw(); };
   }
 
@@ -60,6 +76,13 @@ export class ListModel {
     return this.prefix + this.search;
   }
 
+  get #range() {
+    return { prefix: this.prefix, delimiter: this.delimiter, reverse: this.order === "reverse" || null };
+  }
+
+  /** Compares names in the order in which pages bring them. */
+  #byName = (one, other) => (this.order === "reverse" ? compare(other, one) : compare(one, other));
+
   /** Reads on: at first folders and keys, later keys. */
   async more() {
     if (this.next === null && this.nextFolder !== "") return;
@@ -67,7 +90,8 @@ export class ListModel {
     this.error = null;
     this.#draw();
     try {
-      await Promise.all([this.nextFolder === "" && this.moreFolders(), this.search ? this.#search() : this.#moreKeys()]);
+      const keys = this.search ? this.#search() : this.order === "newest" ? this.#sort() : this.#moreKeys();
+      await Promise.all([this.nextFolder === "" && this.moreFolders(), keys]);
     } catch (error) {
       if (error.name !== "AbortError") this.error = error;
     }
@@ -82,7 +106,7 @@ export class ListModel {
     const [began, wanted] = [performance.now(), this.folders.length + FOLDERS];
     try {
       do {
-        const range = { prefix: this.start, delimiter: this.delimiter, limit: FOLDERS, cursor: this.nextFolder };
+        const range = { ...this.#range, prefix: this.start, limit: FOLDERS, cursor: this.nextFolder };
         const page = await api.folders(range, this.#stop.signal);
         this.folders.push(...page.prefixes);
         this.nextFolder = page.next_cursor ?? null;
@@ -95,50 +119,76 @@ export class ListModel {
 
   /** Reads until there is a key: folders lie between them, and are shown already. */
   async #moreKeys() {
-    const range = { prefix: this.prefix, delimiter: this.delimiter };
-    for (let limit = 200, found = 0; !found && this.next !== null; limit = 10_000) {
-      const page = await api.keys({ ...range, limit, cursor: this.next }, this.#stop.signal);
+    for (let found = 0; !found && this.next !== null;) {
+      const page = await api.previews({ ...this.#range, limit: PAGE_KEYS, cursor: this.next }, this.#stop.signal);
       this.#add(page);
       found = page.results.length;
+      if (!found && this.next !== null) await this.#skipFolders();
+    }
+  }
+
+  /** Moves the cursor over a large page that has folders alone. */
+  async #skipFolders() {
+    const page = await api.keys({ ...this.#range, limit: PAGE_KEYS_MAX, cursor: this.next }, this.#stop.signal);
+    const [first] = page.results;
+    if (!first) this.next = page.next_cursor ?? null;
+    else this.#add(await api.previews({ ...this.#range, [this.order === "reverse" ? "end" : "start"]: first.key }, this.#stop.signal));
+  }
+
+  /** Reads the keys of the folder from the last one down, since keys with a time in them have the newest there. */
+  async #sort() {
+    const began = performance.now();
+    while (this.next !== null && performance.now() - began < SORT_MS) {
+      const range = { ...this.#range, reverse: true, cursor: this.next };
+      const page = await (this.next === "" ? api.previews(range, this.#stop.signal) : api.keys({ ...range, limit: PAGE_KEYS_MAX }, this.#stop.signal));
+      this.examined += page.results.length;
+      this.#add({ ...page, results: page.results.filter(({ key }) => !this.#changed.has(key)) });
+      this.#draw();
     }
   }
 
   #add(page) {
     this.entries.push(...page.results);
     this.next = page.next_cursor ?? null;
+    this.#reorder();
+  }
+
+  #reorder() {
+    if (this.order !== "newest") return;
+    this.entries.sort(newestFirst);
+    if (this.search || this.entries.length <= SORTED_KEYS) return;
+    this.entries.length = SORTED_KEYS;
+    this.isTrimmed = true;
   }
 
   /** At first the keys that begin with the text, then all that contain it. */
   async #search() {
     const { signal } = this.#stop;
     if (this.next === "") {
-      const page = await api.keys({ prefix: this.start, delimiter: this.delimiter, limit: SEARCH_KEYS }, signal);
+      const page = await api.previews({ ...this.#range, prefix: this.start, limit: SEARCH_KEYS }, signal);
       this.entries = page.results;
       this.#draw();
     }
     const known = new Set(this.entries.map(nameOfEntry));
     const [began, wanted] = [performance.now(), this.entries.length + SEARCH_KEYS];
     do {
-      const page = await api.search({ prefix: this.prefix, contains: this.search, cursor: this.next }, signal);
+      const page = await api.previews({ ...this.#range, delimiter: null, contains: this.search, cursor: this.next }, signal);
       this.#add({ ...page, results: page.results.filter(({ key }) => !known.has(key)) });
       this.#draw();
     } while (this.next !== null && this.entries.length < wanted && performance.now() - began < SEARCH_MS);
   }
 
-  /** Takes changes in; tells the folders whose keys are others now. */
-  apply(changes, tellFolder) {
+  /** Takes changes in. */
+  apply(changes) {
+    if (this.roots) return;
     const shrunk = new Set();
-    const touched = new Set();
     for (const change of changes) {
       const folder = this.#folderOf(change.key);
       if (folder === null) this.#applyToKey(change);
-      else {
-        touched.add(folder);
-        if (change.type !== "put") shrunk.add(folder);
-        else if (!this.search) this.#insert(this.folders, folder, nameOfFolder, this.nextFolder, folder);
-      }
+      else if (change.type !== "put") shrunk.add(folder);
+      else if (!this.search) this.#insert(this.folders, folder, nameOfFolder, this.nextFolder, folder);
     }
-    touched.forEach(tellFolder);
+    this.#reorder();
     this.#draw();
     for (const folder of shrunk) this.#removeEmpty(folder).catch(() => {});
   }
@@ -150,27 +200,33 @@ export class ListModel {
   }
 
   #applyToKey(change) {
-    // What a search finds is not in one order.
-    const place = this.search ? { at: this.entries.findIndex(({ key }) => key === change.key) } : find(this.entries, change.key, nameOfEntry);
+    const isByName = !this.search && this.order !== "newest";
+    const place = isByName ? find(this.entries, change.key, nameOfEntry, this.#byName) : { at: this.entries.findIndex(({ key }) => key === change.key) };
     const known = place.found ?? place.at >= 0;
-    if (known && this.entries[place.at].revision > change.revision) return;
+    // A put that a page has shown already would take its preview away.
+    const shown = known ? this.entries[place.at].revision : 0;
+    if (change.type === "put" ? shown >= change.revision : shown > change.revision) return;
+    const isSorted = !this.search && this.order === "newest";
+    if (isSorted && this.next !== null) this.#changed.add(change.key);
     if (change.type !== "put") {
       if (known) this.entries.splice(place.at, 1);
     } else if (known) this.entries[place.at] = change;
-    else if (!this.search && change.key.startsWith(this.prefix)) this.#insert(this.entries, change.key, nameOfEntry, this.next, change);
+    else if (!change.key.startsWith(this.prefix)) return;
+    else if (isSorted) this.entries.unshift(change);
+    else if (isByName) this.#insert(this.entries, change.key, nameOfEntry, this.next, change);
   }
 
   /** Adds what belongs between the lines that are read; the rest comes with its page. */
   #insert(list, name, nameOf, next, item) {
-    const { at, found } = find(list, name, nameOf);
-    if (!found && (next === null || compare(name, next) <= 0)) list.splice(at, 0, item);
+    const { at, found } = find(list, name, nameOf, this.#byName);
+    if (!found && (next === null || (next !== "" && this.#byName(name, next) <= 0))) list.splice(at, 0, item);
   }
 
   /** Removes a folder that holds no key any more. */
   async #removeEmpty(folder) {
-    if (!find(this.folders, folder, nameOfFolder).found) return;
+    if (!find(this.folders, folder, nameOfFolder, this.#byName).found) return;
     const { results } = await api.keys({ prefix: folder, limit: 1 }, this.#stop.signal);
-    const { at, found } = find(this.folders, folder, nameOfFolder);
+    const { at, found } = find(this.folders, folder, nameOfFolder, this.#byName);
     if (found && !results.some(({ key }) => key !== folder)) this.folders.splice(at, 1);
     this.#draw();
   }

@@ -1,11 +1,13 @@
 // The data browser: its frame, what is known of the server, and the keys that work everywhere.
 //
-// place.js has the address, api.js the calls, feed.js what changes; keys.js is the page with the list
-// (list-model.js, list.js) and the value (value.js, editor.js).
+// place.js has the address, api.js the calls, access.js the rights, feed.js what changes; keys.js is the page with the list
+// (list-model.js, list.js, rows.js) and the value (value.js, editor.js). transfer/ has import and export.
 
+import { access, accessError, has, home, loadAccess, writableWithin } from "./access.js";
+import { Account } from "./account.js";
 import * as api from "./api.js";
-import { Dialogs, Message, open } from "./dialogs.js";
-import { news } from "./feed.js";
+import { Dialogs, Messages, open, takeUndo } from "./dialogs.js";
+import { reloadAll } from "./feed.js";
 import { Keys } from "./keys.js";
 import { Nodes } from "./nodes.js";
 import { go, link, place } from "./place.js";
@@ -39,7 +41,7 @@ function useHealth() {
     look();
     document.addEventListener("visibilitychange", look);
     // What was missed meanwhile is read again.
-    const unfollow = api.reachable.follow((isBack) => { if (isBack) news.set(null); else look(); });
+    const unfollow = api.reachable.follow((isBack) => { if (isBack) reloadAll(); else look(); });
     return unfollow;
   }, []);
   return health;
@@ -56,31 +58,37 @@ function Health({ health }) {
     rate !== null && `${rate.toFixed(rate < 10 && rate > 0 ? 1 : 0)} writes/s`,
     cluster.total_nodes > 1 && `${cluster.healthy_nodes} of ${cluster.total_nodes} nodes`,
   ];
-  return html`<p id="health" class=${status === "healthy" ? "quiet" : "bad"}>${status}<span>${facts.filter(Boolean).map((fact) => ` · ${fact}`)}</span></p>`;
+  return html`<p id="health" class=${status === "healthy" ? "quiet" : "bad"}><span class="state">${status}</span><span class="more">${facts.filter(Boolean).map((fact) => ` · ${fact}`)}</span></p>`;
 }
 
-function view(at, health) {
+function Page({ at, health, rights }) {
+  const error = useShared(accessError);
   if (at.view === "nodes") return html`<${Nodes} cluster=${health?.cluster} />`;
-  return at.view === "tokens" ? html`<${Tokens} />` : html`<${Keys} place=${at} />`;
+  if (rights) return at.view === "tokens" ? html`<${Tokens} key=${rights.name} />` : html`<${Keys} place=${at} rights=${rights} />`;
+  return error && html`<p class="empty">${error.message} <button type="button" onClick=${loadAccess}>Try again</button></p>`;
 }
 
 function App() {
   const at = useShared(place);
   const health = useHealth();
-  const hasToken = useShared(api.hasToken);
+  const rights = useShared(access);
   useEffect(() => { document.title = `${at.key ?? (at.prefix || "Keys")} · kvstore`; }, [at]);
+  const start = link({ prefix: home() });
+  const current = (...views) => (views.includes(at.view) ? "page" : undefined);
   return html`
     <header class="bar">
-      <a class="home" href="../../"><img src="../assets/icon.svg" alt="" width="22" height="22" />kvstore</a>
-      <${Health} health=${health} />
+      <a class="home" href=${start} aria-label="kvstore: all keys"><img src="../assets/icon.svg" alt="" width="22" height="22" /><span>kvstore</span></a>
       <nav>
-        <a id="nodes-link" href=${link({ view: "nodes" })} hidden=${!health?.cluster.replication_enabled}>Nodes</a>
-        <a id="tokens-link" href=${link({ view: "tokens" })} hidden=${!hasToken}>Tokens</a>
+        <a id="keys-link" href=${start} aria-current=${current("keys", "new")}>Keys</a>
+        <a id="nodes-link" href=${link({ view: "nodes" })} aria-current=${current("nodes")} hidden=${!health?.cluster.replication_enabled}>Nodes</a>
+        <a id="tokens-link" href=${link({ view: "tokens" })} aria-current=${current("tokens")} hidden=${!rights?.token_required || !has("admin")}>Tokens</a>
         <a href="../docs/">API</a>
       </nav>
+      <${Health} health=${health} />
+      <${Account} access=${rights} />
     </header>
-    ${view(at, health)}
-    <${Message} />
+    <${Page} at=${at} health=${health} rights=${rights} />
+    <${Messages} />
     <${Dialogs} />`;
 }
 
@@ -100,7 +108,7 @@ function leave(event) {
 
 const KEYS = [
   ["/", "search"], ["n", "new key"], ["↑ ↓ Home End PageUp PageDown", "move in the list"], ["Enter", "open"], ["Space", "select; with Shift up to here"],
-  ["Esc", "back to the list"], ["Ctrl+S", "save"], ["?", "this help"],
+  ["Esc", "back to the list"], ["Ctrl+S", "save"], ["Ctrl+Z", "undo a deletion"], ["?", "this help"],
 ];
 
 const Help = ({ close }) => html`<form method="dialog" onSubmit=${() => close(null)}>
@@ -110,8 +118,10 @@ const Help = ({ close }) => html`<form method="dialog" onSubmit=${() => close(nu
 </form>`;
 
 document.addEventListener("keydown", (event) => {
-  if (document.querySelector("dialog[open]") || event.defaultPrevented || event.ctrlKey || event.metaKey || event.altKey) return;
-  if (event.key === "Escape") leave(event);
+  if (document.querySelector("dialog[open]") || event.defaultPrevented || event.altKey) return;
+  if (event.ctrlKey || event.metaKey) {
+    if (event.key === "z" && !isTyping(event.target) && takeUndo()) event.preventDefault();
+  } else if (event.key === "Escape") leave(event);
   else if (isTyping(event.target)) {
     if (event.target.id === "search" && ["ArrowDown", "Enter"].includes(event.key)) {
       event.preventDefault();
@@ -121,10 +131,19 @@ document.addEventListener("keydown", (event) => {
     event.preventDefault();
     document.getElementById("search")?.focus();
   } else if (event.key === "?") open(Help);
-  else if (event.key === "n" && api.writable.value) {
+  else if (event.key === "n" && writableWithin(place.value.prefix) !== null) {
     event.preventDefault();
     go({ view: "new", key: null });
   }
 });
+
+// A token for one folder opens that folder.
+access.follow(() => {
+  const { prefix, view: shown, key } = place.value;
+  if (!prefix && home() && ["keys", "new"].includes(shown)) go({ prefix: home(), view: shown, key }, { replace: true });
+});
+api.currentToken.follow(loadAccess);
+api.reachable.follow((isBack) => { if (isBack && !access.value) loadAccess(); });
+loadAccess();
 
 render(html`<${App} />`, document.getElementById("app"));

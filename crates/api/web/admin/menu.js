@@ -3,10 +3,11 @@
 import { Icon } from "./icons.js";
 import { html, useEffect, useRef } from "./preact.js";
 
-/** `items` are `{name, action, danger, id}`; those that are false are left out. */
+/** `items` are `{name, action, danger, id, beginsGroup}`; those that are false are left out. */
 export function Menu({ id, label, items }) {
   const menu = useRef();
   const close = () => { menu.current.open = false; };
+  const shown = items.filter(Boolean);
   useEffect(() => {
     const outside = (event) => { if (!menu.current.contains(event.target)) close(); };
     document.addEventListener("click", outside);
@@ -22,9 +23,9 @@ export function Menu({ id, label, items }) {
     buttons.at(to % buttons.length).focus();
     if (event.key === "Escape") close();
   };
-  return html`<details class="menu" id=${id} ref=${menu} onKeyDown=${keys}>
+  return html`<details class="menu" id=${id} ref=${menu} hidden=${!shown.length} onKeyDown=${keys}>
     <summary class="icon" aria-label=${label} title=${label}><${Icon} name="more" /></summary>
-    <div>${items.filter(Boolean).map(({ name, action, danger, id: item }) => html`
-      <button type="button" id=${item} class=${danger && "danger"} onClick=${() => { close(); action(); }}>${name}</button>`)}</div>
+    <div>${shown.map(({ name, action, danger, id: item, beginsGroup }) => html`
+      ${beginsGroup && html`<hr />`}<button type="button" id=${item} class=${danger && "danger"} onClick=${() => { close(); action(); }}>${name}</button>`)}</div>
   </details>`;
 }

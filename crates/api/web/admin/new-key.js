@@ -4,7 +4,7 @@ import * as api from "./api.js";
 import { resolveConflict } from "./conflict.js";
 import { attempt, tell } from "./dialogs.js";
 import { Editor } from "./editor.js";
-import { news } from "./feed.js";
+import { announce } from "./feed.js";
 import { Icon } from "./icons.js";
 import { isJson } from "./json.js";
 import { go, link } from "./place.js";
@@ -23,7 +23,7 @@ async function create(key, text, given, expiry) {
   if (!saved) return;
   forgetUnsaved();
   if (saved !== "theirs") {
-    news.set([{ type: "put", ...saved }]);
+    announce([{ type: "put", ...saved }]);
     tell("Saved.");
   }
   go({ key });

@@ -2,7 +2,6 @@
 
 import * as api from "./api.js";
 import { copy } from "./clipboard.js";
-import { link } from "./place.js";
 import { html, useEffect, useState } from "./preact.js";
 
 /** As REPLICA_NODES has it. */
@@ -61,6 +60,5 @@ export function Nodes({ cluster }) {
         <${Node} key=${node.id} node=${node} hasQuorum=${cluster.has_quorum} isOwn=${node === own} isLost=${lost.includes(node)} />`)}</tbody>
     </table>`}
     <div id="nodes-lost">${cluster?.has_quorum && lost.map((node) => html`<${Replacement} key=${node.id} node=${node} />`)}</div>
-    <p><a href=${link({ view: "keys" })}>Keys and values</a></p>
   </main>`;
 }

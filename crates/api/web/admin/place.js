@@ -2,15 +2,17 @@
 
 import { Shared } from "./shared.js";
 
-const NOWHERE = { prefix: "", delimiter: "/", search: "", key: null, view: "keys" };
-const NAMES = { prefix: "p", delimiter: "d", search: "q", key: "k" };
+const NOWHERE = { prefix: "", delimiter: "/", search: "", order: "", key: null, view: "keys" };
+const NAMES = { prefix: "p", delimiter: "d", search: "q", order: "o", key: "k" };
+/** The orders of the list, with their names. */
+export const ORDERS = { "": "A to Z", reverse: "Z to A", newest: "Newest first" };
 const VIEWS = ["new", "nodes", "tokens"];
 
 function read(hash) {
   const from = new URLSearchParams(hash.slice(1));
   const place = { ...NOWHERE, view: VIEWS.find((view) => from.has(view)) ?? "keys" };
   for (const [name, short] of Object.entries(NAMES)) if (from.has(short)) place[name] = from.get(short);
-  return place;
+  return Object.hasOwn(ORDERS, place.order) ? place : { ...place, order: "" };
 }
 
 export const place = new Shared(read(location.hash));
@@ -24,6 +26,14 @@ export function link(changes) {
   for (const [name, short] of Object.entries(NAMES)) if (to[name] !== NOWHERE[name]) query.set(short, to[name]);
   if (to.view === "new") query.set("new", "");
   return `#${query}`;
+}
+
+/** The whole URL of a key, with its folder beside it where `mayOpen` allows that one. */
+export function urlOf(key, mayOpen) {
+  const { prefix, delimiter } = place.value;
+  const end = delimiter ? key.slice(0, -1).lastIndexOf(delimiter) : -1;
+  const folder = end < 0 ? "" : key.slice(0, end + delimiter.length);
+  return new URL(link({ prefix: mayOpen(folder) ? folder : prefix, key }), location.href).href;
 }
 
 /** Goes there; `replace` leaves no step to go back to. */

@@ -1,18 +1,19 @@
-// What a line of the list says beside the key: the beginning and size of a value, or how many keys a folder has. It is asked for only
-// once the line has been in view for a moment, a few at a time.
+// What a line of the list shows of a value: its kind, size and beginning, and a thumbnail.
+//
+// Previews come with their page. An entry that came without one, as those of the change feed do, and a thumbnail are requested once the
+// line has been in view for a moment, a few at a time.
 
 import * as api from "./api.js";
-import { isPicture } from "./bytes.js";
-import { useEffect, useState } from "./preact.js";
-import { counted } from "./words.js";
+import { fromBase64, pictureType } from "./bytes.js";
+import { useEffect, useMemo, useState } from "./preact.js";
 
 /** Browsers have six connections for a server, for all tabs. */
-const AT_ONCE = 3;
-const MOMENT_MS = 80;
-const KEPT = 5000;
-const COUNTED = 1000;
+const AT_ONCE = 2;
+const IN_VIEW_MS = 80;
+const KEPT = 200;
+const THUMBNAIL_BYTES_MAX = 256 << 10;
 
-const known = new Map();
+const cache = new Map();
 /** Lines that leave the page leave this too. */
 const waiting = [];
 let running = 0;
@@ -22,9 +23,10 @@ async function run() {
   running += 1;
   const { id, load, done } = waiting.shift();
   try {
-    if (known.size > KEPT) known.clear();
-    known.set(id, await load());
-    done(known.get(id));
+    const loaded = await load();
+    if (cache.size >= KEPT) cache.delete(cache.keys().next().value);
+    cache.set(id, loaded);
+    done(loaded);
   } catch {
     // The line stays without it.
   }
@@ -34,17 +36,19 @@ async function run() {
 
 document.addEventListener("visibilitychange", () => { for (let started = 0; started < AT_ONCE; started += 1) run(); });
 
-/** What `load` gives, once it is there; `id` says what of. */
+/** What `load` gives, once it is there; `id` says what of, and nothing is loaded without one. */
 function useLoaded(id, load) {
-  const [loaded, done] = useState(known.get(id));
+  const [loaded, done] = useState(cache.get(id));
   useEffect(() => {
-    if (known.has(id)) {
-      done(known.get(id));
+    if (!id || cache.has(id)) {
+      done(cache.get(id));
       return undefined;
     }
-    const job = { id, load, done };
-    const timer = setTimeout(() => { waiting.push(job); run(); }, MOMENT_MS);
+    let isWanted = true;
+    const job = { id, load, done: (result) => isWanted && done(result) };
+    const timer = setTimeout(() => { waiting.push(job); run(); }, IN_VIEW_MS);
     return () => {
+      isWanted = false;
       clearTimeout(timer);
       if (waiting.includes(job)) waiting.splice(waiting.indexOf(job), 1);
     };
@@ -52,26 +56,42 @@ function useLoaded(id, load) {
   return loaded;
 }
 
-export const usePreview = ({ key, revision }) => useLoaded(`${revision} ${key}`, async () => {
-  const { length, type, bytes } = await api.beginning(key);
-  return { length, ...described(bytes, type) };
-});
-
-/** How often each folder was counted anew. */
-const counts = new Map();
-
-export const useCount = (folder) => useLoaded(`folder ${counts.get(folder) ?? 0} ${folder}`, async () => {
-  const { total, more } = await api.count({ prefix: folder }, COUNTED);
-  return more ? `${COUNTED.toLocaleString("en")}+ keys` : counted(total, "key");
-});
-
-/** Has the keys of a folder counted again when its line is drawn. */
-export const recount = (folder) => counts.set(folder, (counts.get(folder) ?? 0) + 1);
-
-function described(bytes, type) {
-  if (isPicture(type)) return { kind: type.replace("image/", "").toUpperCase() };
+/** `kind` is "json", "number", "text", "picture" or "bytes". There is a `text`, or else a `label`. */
+function described(length, bytes, type) {
+  const picture = pictureType(type, bytes);
+  if (picture) return { length, kind: "picture", label: picture.replace("image/", "").toUpperCase(), picture };
   // The last character may be cut.
-  const text = new TextDecoder().decode(bytes, { stream: true });
-  if (/[\u0000-\u0008\u000e-\u001f\ufffd]/u.test(text)) return { kind: type === "application/octet-stream" ? "bytes" : type };
-  return { text: text.replaceAll(/\s+/gu, " ") };
+  const text = new TextDecoder().decode(bytes, { stream: true }).replaceAll(/\s+/gu, " ");
+  const isUnread = length > 0 && !bytes.length;
+  const isBinary = isUnread ? !/^text\/|json|xml/u.test(type) : /[\u0000-\u0008\u000e-\u001f\ufffd]/u.test(text);
+  if (isBinary) return { length, kind: "bytes", label: !type || type === "application/octet-stream" ? "bytes" : type };
+  const kind = /^-?\d+(?:\.\d+)?$/u.test(text) ? "number" : type?.includes("json") ? "json" : "text";
+  return isUnread ? { length, kind, label: type } : { length, kind, text };
+}
+
+/** What the page says of a value; null where that is too little. A large value with a type is not read for its beginning. */
+function fromPage({ size, preview, encoding, content_type: type }) {
+  if (size === undefined || (preview === undefined && !type)) return null;
+  return described(size, encoding ? fromBase64(preview) : new TextEncoder().encode(preview), type);
+}
+
+/** `{length, kind, text, label, picture}` of an entry's value; empty until it is known. */
+export function usePreview(entry) {
+  const known = useMemo(() => fromPage(entry), [entry]);
+  const loaded = useLoaded(!known && `${entry.revision} ${entry.key}`, async () => {
+    const { length, bytes } = await api.beginning(entry.key);
+    return described(length, bytes, entry.content_type);
+  });
+  return known ?? loaded ?? {};
+}
+
+/** The URL of a small picture, once it is read. */
+export function useThumbnail({ key, revision }, { picture, length }) {
+  const blob = useLoaded(picture && length <= THUMBNAIL_BYTES_MAX && `picture ${revision} ${key}`, async () => {
+    const { bytes } = await api.read(key, { most: THUMBNAIL_BYTES_MAX });
+    return bytes && new Blob([bytes], { type: picture });
+  });
+  const url = useMemo(() => blob && URL.createObjectURL(blob), [blob]);
+  useEffect(() => () => url && URL.revokeObjectURL(url), [url]);
+  return url;
 }

@@ -1,6 +1,6 @@
 // State that several parts of the data browser share: a value with subscribers, as a hook.
 
-import { useEffect, useState } from "./preact.js";
+import { useLayoutEffect, useState } from "./preact.js";
 
 export class Shared {
   #followers = new Set();
@@ -10,7 +10,11 @@ export class Shared {
   }
 
   set(value) {
-    if (value === this.value) return;
+    if (value !== this.value) this.publish(value);
+  }
+
+  /** Tells the followers, also of the value that is there already. */
+  publish(value) {
     this.value = value;
     this.#followers.forEach((follower) => follower(value));
   }
@@ -25,6 +29,7 @@ export class Shared {
 /** The value, for a component that is drawn again with each new one. */
 export function useShared(shared) {
   const [, draw] = useState(0);
-  useEffect(() => shared.follow(() => draw((times) => times + 1)), [shared]);
+  // Not an effect after the paint, which would miss a value that comes before it.
+  useLayoutEffect(() => shared.follow(() => draw((times) => times + 1)), [shared]);
   return shared.value;
 }

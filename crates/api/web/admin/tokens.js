@@ -1,9 +1,9 @@
 // The tokens of the store, and the forms that make and revoke them.
 
+import { Grants } from "./account.js";
 import * as api from "./api.js";
 import { copy } from "./clipboard.js";
 import { ask, attempt, open, tell } from "./dialogs.js";
-import { link } from "./place.js";
 import { html, useEffect, useState } from "./preact.js";
 import { ago, exact, shortDuration, timeLeft } from "./words.js";
 
@@ -11,30 +11,35 @@ const RIGHTS = [["read", "read keys and values"], ["write", "change them"], ["me
 const DAY = 86_400;
 const ENDS = [["never", ""], ["in a day", DAY], ["in 30 days", 30 * DAY], ["in a year", 365 * DAY]];
 
+const GrantFields = ({ at }) => html`
+  <fieldset><legend>${at ? "And it may" : "It may"}</legend>${RIGHTS.slice(0, at ? 2 : undefined).map(([right, text]) => html`
+    <label><input type="checkbox" name=${`rights-${at}`} value=${right} defaultChecked=${right === (at ? "write" : "read")} /> ${text}</label>`)}</fieldset>
+  <label for=${`token-prefixes-${at}`}>Only keys that begin with, one a line</label>
+  <textarea id=${`token-prefixes-${at}`} name=${`prefixes-${at}`} rows="2" placeholder="all keys" spellcheck=${false} />`;
+
 function Form({ close }) {
+  const [places, setPlaces] = useState([0]);
   const [wrong, complain] = useState("");
   const submit = async (event) => {
     event.preventDefault();
     const form = new FormData(event.target);
     const number = (name) => Number(form.get(name)) || undefined;
+    const grants = places.map((at) => ({ rights: form.getAll(`rights-${at}`), prefixes: form.get(`prefixes-${at}`).split("\n").filter(Boolean) }));
     const wanted = {
       name: form.get("name"),
-      rights: form.getAll("rights"),
-      prefixes: form.get("prefixes").split("\n").filter(Boolean),
+      grants: grants.filter(({ rights }) => rights.length),
       ttl: number("ttl"),
       requests_per_second: number("rate"),
     };
-    if (wanted.rights.length === 0) complain("Choose a right at least.");
+    if (wanted.grants.length === 0) complain("Choose a right at least.");
     else await api.createToken(wanted).then(close, (error) => complain(error.message));
   };
   return html`<form onSubmit=${submit} id="new-token">
     <h2 id="dialog-title">New token</h2>
     <label for="token-name">Name</label>
     <input id="token-name" name="name" required maxlength="64" pattern="[A-Za-z0-9_\\-]+" title="Letters, digits, hyphens and underscores" autocomplete="off" autofocus />
-    <fieldset><legend>It may</legend>${RIGHTS.map(([right, text]) => html`
-      <label><input type="checkbox" name="rights" value=${right} defaultChecked=${right === "read"} /> ${text}</label>`)}</fieldset>
-    <label for="token-prefixes">Only keys that begin with, one a line</label>
-    <textarea id="token-prefixes" name="prefixes" rows="2" placeholder="all keys" spellcheck=${false} />
+    ${places.map((at) => html`<${GrantFields} at=${at} />`)}
+    <button type="button" class="plain" id="add-grant" onClick=${() => setPlaces([...places, places.length])}>Add rights on other keys</button>
     <div class="columns">
       <div><label for="token-ttl">It ends</label>
         <select id="token-ttl" name="ttl">${ENDS.map(([text, seconds]) => html`<option value=${seconds}>${text}</option>`)}</select></div>
@@ -54,10 +59,9 @@ const Made = ({ made: { name, token }, close }) => html`<form method="dialog" on
 
 const Token = ({ token, revoke }) => html`<tr>
   <th scope="row">${token.name}</th>
-  <td>${token.rights.join(", ")}${token.requests_per_second && html`<br /><span class="quiet">${token.requests_per_second} requests/s</span>`}</td>
-  <td>${token.prefixes.length ? token.prefixes.map((prefix) => html`<code>${prefix}</code> `) : "all"}</td>
-  <td title=${exact(token.created_at)}>${ago(token.created_at)}</td>
-  <td title=${token.expires_at && exact(token.expires_at)}>${token.expires_at ? `in ${shortDuration(timeLeft(token.expires_at))}` : "never"}</td>
+  <td><${Grants} grants=${token.grants} />${token.requests_per_second && html`<span class="quiet">${token.requests_per_second} requests/s</span>`}</td>
+  <td data-label="Made" title=${exact(token.created_at)}>${ago(token.created_at)}</td>
+  <td data-label="Ends" title=${token.expires_at && exact(token.expires_at)}>${token.expires_at ? `in ${shortDuration(timeLeft(token.expires_at))}` : "never"}</td>
   <td><button type="button" class="danger" aria-label=${`Revoke ${token.name}`} onClick=${revoke}>Revoke</button></td>
 </tr>`;
 
@@ -83,11 +87,10 @@ export function Tokens() {
     ${wrong && html`<p class="bad" role="alert">${wrong}</p>`}
     ${tokens && html`
       <p class="quiet">Beside the one that the server was started with, which may do everything.</p>
-      ${tokens.length > 0 && html`<table>
-        <thead><tr><th scope="col">Name</th><th scope="col">May</th><th scope="col">Keys</th><th scope="col">Made</th><th scope="col">Ends</th><td></td></tr></thead>
+      ${tokens.length > 0 && html`<table class="stacks">
+        <thead><tr><th scope="col">Name</th><th scope="col">May</th><th scope="col">Made</th><th scope="col">Ends</th><td></td></tr></thead>
         <tbody id="tokens">${tokens.map((token) => html`<${Token} key=${token.name} token=${token} revoke=${() => revoke(token.name)} />`)}</tbody>
       </table>`}
       <p><button type="button" class="filled" id="create-token" onClick=${create}>New token</button></p>`}
-    <p><a href=${link({ view: "keys" })}>Keys and values</a></p>
   </main>`;
 }

@@ -1,15 +1,17 @@
-// What can be done with a key as a whole: copy, download, replace by a file, rename, delete.
+// What can be done with a key as a whole: copy, copy as code, download, replace by a file, rename, delete.
 
+import { access, has, may } from "./access.js";
 import * as api from "./api.js";
 import { base64, saveFile, text } from "./bytes.js";
 import { copy } from "./clipboard.js";
-import { ask, attempt, mayDelete, tell } from "./dialogs.js";
+import { deleteKey } from "./deletion.js";
+import { ask, attempt, tell } from "./dialogs.js";
 import { choose } from "./drop.js";
-import { news } from "./feed.js";
+import { announce } from "./feed.js";
 import { Icon } from "./icons.js";
 import { Menu } from "./menu.js";
-import { go } from "./place.js";
-import { useShared } from "./shared.js";
+import { go, urlOf } from "./place.js";
+import { SNIPPETS } from "./snippets.js";
 import { size, timeLeft } from "./words.js";
 import { html } from "./preact.js";
 
@@ -20,6 +22,8 @@ async function copyValue(key) {
   if (found === null) tell("These bytes are no text: download them.", true);
   else await copy(found, "Value");
 }
+
+const copySnippet = (language, key) => copy(SNIPPETS[language]({ server: api.SERVER, key, needsToken: access.value.token_required }), "Code");
 
 const download = async (key) => saveFile(new Blob([(await api.read(key)).bytes]), key.split("/").findLast(Boolean) ?? "value");
 
@@ -32,7 +36,7 @@ const stale = (error) => {
 export async function replace(key, about, file) {
   if (!file || !(await ask({ title: `Replace this value by ${file.name}?`, text: `${key} gets the ${size(file.size)} of the file.`, ok: "Replace" }))) return;
   const options = { type: file.type || about?.content_type, revision: about?.revision ?? 0, ttl: about && "keep" };
-  news.set([{ type: "put", ...await api.write(key, file, options).catch(stale) }]);
+  announce([{ type: "put", ...await api.write(key, file, options).catch(stale) }]);
   tell("Replaced.");
 }
 
@@ -42,7 +46,7 @@ async function changeType(key, about) {
   if (type === null) return;
   const { bytes, revision } = await api.read(key);
   const options = { type: type.trim(), revision, ttl: "keep" };
-  news.set([{ type: "put", ...await api.write(key, bytes, options).catch(stale) }]);
+  announce([{ type: "put", ...await api.write(key, bytes, options).catch(stale) }]);
 }
 
 /** Stores the value under another name, and removes the old one in the same step unless it is to stay. */
@@ -52,26 +56,22 @@ async function rename(key, about, { keepsOld }) {
   if (name === null || name === key) return;
   const { bytes, revision } = await api.read(key);
   const ttl = about.expires_at && Math.max(1, Math.ceil(timeLeft(about.expires_at)));
-  const made = { key: name, value: await base64(bytes), encoding: "base64", content_type: about.content_type, ttl, if_none_match: "*" };
+  const made = { key: name, value: base64(bytes), encoding: "base64", content_type: about.content_type, ttl, if_none_match: "*" };
   const items = [made, !keepsOld && { key, delete: true, if_match: revision }].filter(Boolean);
   await api.batch(items.map((item) => JSON.stringify(item))).catch((error) => {
     if (error.status === 412) throw new Error(`There is a key ${JSON.stringify(name)} already, or this one has just changed.`);
     throw error;
   });
-  news.set([{ type: "put", ...await api.head(name) }, !keepsOld && { type: "delete", key, revision: Infinity }].filter(Boolean));
+  announce([{ type: "put", ...await api.head(name) }, !keepsOld && { type: "delete", key, revision: Infinity }].filter(Boolean));
   go({ key: name });
 }
 
 async function remove(key, about) {
-  if (!(await mayDelete(1, { title: "Delete this key?", text: key }))) return;
-  await api.remove(key, about.revision).catch(stale);
-  go({ key: null });
-  news.set([{ type: "delete", key, revision: Infinity }]);
-  tell("Deleted.");
+  if (await deleteKey(key, about.revision).catch(stale)) go({ key: null });
 }
 
 export function KeyActions({ name, entry }) {
-  const canWrite = useShared(api.writable);
+  const canWrite = may("write", name);
   const about = entry?.about;
   const doing = (action) => () => attempt(action);
   const replaceByFile = async () => replace(name, about, (await choose())[0]);
@@ -83,13 +83,15 @@ export function KeyActions({ name, entry }) {
     <button type="button" class="icon" aria-label="Download" title="Download" onClick=${doing(() => download(name))}><${Icon} name="download" /></button>
     <${Menu} id="key-menu" label="More" items=${[
       { name: "Copy the key", id: "copy-key", action: doing(() => copy(name, "Key")) },
-      { name: "Copy a link", action: doing(() => copy(location.href, "Link")) },
+      { name: "Copy a link", id: "copy-link", action: doing(() => copy(urlOf(name, (folder) => may("read", folder)), "Link")) },
+      ...Object.keys(SNIPPETS).map((language) => (
+        { name: `Copy as ${language}`, id: `copy-${language.toLowerCase()}`, action: doing(() => copySnippet(language, name)) })),
+      has("write") && { name: "Duplicate…", id: "duplicate", beginsGroup: true, action: doing(() => rename(name, about, { keepsOld: true })) },
       ...canWrite ? [
         { name: "Replace by a file…", id: "replace", action: doing(replaceByFile) },
         { name: "Change the type…", id: "change-type", action: doing(() => changeType(name, about)) },
         { name: "Rename…", id: "rename", action: doing(() => rename(name, about, { keepsOld: false })) },
-        { name: "Duplicate…", id: "duplicate", action: doing(() => rename(name, about, { keepsOld: true })) },
-        { name: "Delete…", id: "delete", danger: true, action: doing(() => remove(name, about)) },
+        { name: "Delete…", id: "delete", danger: true, beginsGroup: true, action: doing(() => remove(name, about)) },
       ] : [],
     ]} />`;
 }

@@ -1,9 +1,9 @@
 // What is known of a value beside its bytes, on one line; the time to live can be changed there.
 
+import { may } from "./access.js";
 import * as api from "./api.js";
 import { ask, attempt, tell } from "./dialogs.js";
-import { news } from "./feed.js";
-import { useShared } from "./shared.js";
+import { announce } from "./feed.js";
 import { ago, counted, duration, exact, size, timeLeft } from "./words.js";
 import { html, useEffect, useState } from "./preact.js";
 
@@ -26,7 +26,7 @@ async function changeExpiry({ about }) {
   const ttl = typed.trim() ? seconds(typed) : null;
   if (typed.trim() && !ttl) throw new Error(`"${typed}" is no time: write 30 s, 15 min, 12 h or 7 days.`);
   const { value: _, ...changed } = await api.expire(about.key, ttl);
-  news.set([{ type: "put", ...changed }]);
+  announce([{ type: "put", ...changed }]);
   tell(ttl ? `It expires in ${duration(ttl)}.` : "It never expires.");
 }
 
@@ -42,12 +42,12 @@ export function useClock() {
 /** While something is unsaved the time to live stays: a change would be one of somebody else to what is typed. */
 export function Facts({ entry, isUnsaved }) {
   const { about, length } = entry;
-  const canWrite = useShared(api.writable);
+  const canWrite = may("write", about.key);
   useClock();
   const expiry = about.expires_at ? `expires in ${duration(timeLeft(about.expires_at))}` : "never expires";
   return html`<p class="facts">
     <span title=${counted(length, "byte")}>${size(length)}</span>
-    <span>${about.content_type ?? (entry.text ? "text" : "bytes")}</span>
+    <span>${about.content_type ?? (entry.picture ? `${entry.picture} by its bytes` : typeof entry.text === "string" ? "text" : "bytes")}</span>
     <span title=${`Revision ${about.revision}`}>version ${about.version}</span>
     <span title=${`Updated ${exact(about.updated_at)}\n\nCreated ${exact(about.created_at)}`}>updated ${ago(about.updated_at)}</span>
     <span title=${about.expires_at ? exact(about.expires_at) : null}>${canWrite && !isUnsaved

@@ -1,5 +1,6 @@
 // A key's value: shown as it is edited, with what is known of it and what can be done with it.
 
+import { may } from "./access.js";
 import * as api from "./api.js";
 import * as bytes from "./bytes.js";
 import { resolveConflict } from "./conflict.js";
@@ -7,10 +8,9 @@ import { attempt, tell } from "./dialogs.js";
 import { useDrop } from "./drop.js";
 import { Editor } from "./editor.js";
 import { useEntry } from "./entry.js";
-import { news } from "./feed.js";
+import { announce } from "./feed.js";
 import { Icon } from "./icons.js";
 import { link } from "./place.js";
-import { useShared } from "./shared.js";
 import { Tree } from "./tree.js";
 import { forgetUnsaved, useUnsaved } from "./unsaved.js";
 import { KeyActions, replace } from "./value-actions.js";
@@ -21,7 +21,7 @@ import { html, useEffect, useRef, useState } from "./preact.js";
 function Picture({ entry }) {
   const image = useRef();
   useEffect(() => {
-    const url = URL.createObjectURL(new Blob([entry.bytes], { type: entry.about.content_type }));
+    const url = URL.createObjectURL(new Blob([entry.bytes], { type: entry.picture }));
     image.current.src = url;
     return () => URL.revokeObjectURL(url);
   }, [entry]);
@@ -44,7 +44,7 @@ async function save(key, entry, draft, { type, read }) {
   forgetUnsaved();
   if (saved !== "theirs") {
     tell("Saved.");
-    news.set([{ type: "put", ...saved }]);
+    announce([{ type: "put", ...saved }]);
   }
   await read();
 }
@@ -52,7 +52,7 @@ async function save(key, entry, draft, { type, read }) {
 export function Value({ name }) {
   const { entry, error, draft, type, read } = useEntry(name);
   const [chosen, choose] = useState(null);
-  const canWrite = useShared(api.writable);
+  const canWrite = may("write", name);
   const drop = useDrop((file) => attempt(() => replace(name, entry?.about, file)));
   const panel = useRef();
   const isUnsaved = draft !== null;
@@ -86,7 +86,12 @@ export function Value({ name }) {
     ${entry?.isGone && html`<p class="empty">There is no such key any more.</p>`}
     ${entry?.about && html`
       <${Facts} entry=${entry} isUnsaved=${isUnsaved} />
-      <${Forms} forms=${entry.forms} chosen=${form} choose=${choose} />
+      <div class="modes">
+        <${Forms} forms=${entry.forms} chosen=${form} choose=${choose} />
+        ${!canWrite && html`<span class="quiet" id="read-only"><${Icon} name="lock" />Read only</span>`}
+        ${canWrite && entry.form && ["JSON", "Text"].includes(form) && !isUnsaved && html`
+          <button type="button" id="edit" onClick=${() => panel.current.querySelector("#text").focus()}><${Icon} name="edit" />Edit</button>`}
+      </div>
       ${!entry.bytes && html`<p class="empty">The value is large. <button type="button" onClick=${() => read(Infinity)}>Show it</button></p>`}
       ${form === "Picture" && html`<${Picture} entry=${entry} />`}
       ${form === "Tree" && html`<${Tree} json=${entry.text} />`}

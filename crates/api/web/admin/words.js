@@ -41,6 +41,12 @@ export const exact = (time) => `${new Date(time).toLocaleString(undefined, { dat
 
 export const counted = (number, one, many = `${one}s`) => `${number.toLocaleString("en")} ${number === 1 ? one : many}`;
 
+/** "1,234 keys", from a count that may not have ended. */
+export function keyCount(count) {
+  if (!count) return "";
+  return count.state === "exact" ? counted(count.total, "key") : `${count.total.toLocaleString("en")}+ keys`;
+}
+
 /** The first of many names, and how many more there are. */
 export const some = (names) => names.slice(0, 3).join(", ") + (names.length > 3 ? ` and ${(names.length - 3).toLocaleString("en")} more` : "");
 

@@ -1,10 +1,16 @@
 //! The data browser's list, driven as a person would: folders, search, links, several keys at once, many tabs, a server that goes away.
 
+mod access;
+mod list;
+pub(crate) mod transfer;
+mod undo;
+
 use std::{
-    fmt::Write as _,
     io::{self, BufRead, BufReader, Write as _},
     net::{Shutdown, TcpListener, TcpStream},
 };
+
+use serde_json::{Value, json};
 
 use crate::{
     chromium::Browser,
@@ -42,11 +48,22 @@ pub(crate) fn expect_quiet(browser: &Browser, server: &Server, expected: &str) {
 }
 
 fn import(server: &Server, keys: impl IntoIterator<Item = String>) {
-    let mut lines = String::new();
-    for key in keys {
-        writeln!(lines, "{{\"key\":\"{key}\",\"value\":\"of {key}\"}}").expect("a text");
-    }
-    expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);
+    import_items(server, &keys.into_iter().map(|key| json!({ "key": key, "value": format!("of {key}") })).collect::<Vec<_>>());
+}
+
+fn import_items(server: &Server, items: &[Value]) {
+    let lines: Vec<_> = items.iter().map(Value::to_string).collect();
+    expect_exit(&server.client(&["import", "-"], lines.join("\n").as_bytes()), 0);
+}
+
+/// Drops a file onto a part of the page.
+pub(crate) fn drop_file(browser: &Browser, selector: &str, name: &str, text: &str) {
+    browser.wait(selector, &format!("document.querySelector('{selector}') !== null"));
+    browser.run(&format!(
+        "const dataTransfer = new DataTransfer(); dataTransfer.items.add(new File([{}], '{name}', {{ type: 'text/plain' }}));
+         document.querySelector('{selector}').dispatchEvent(new DragEvent('drop', {{ dataTransfer, bubbles: true, cancelable: true }}))",
+        Value::from(text)
+    ));
 }
 
 fn keys(server: &Server) -> String {
@@ -62,7 +79,7 @@ fn folders_come_before_keys_and_a_search_finds_a_part_of_a_name() {
     let browser = Browser::start();
     open(&browser, &server);
     browser.wait("the folder", "document.querySelector('#list .row a')?.textContent === 'users/'");
-    browser.wait("its count", "document.querySelector('#list .row .preview').textContent === '2 keys'");
+    browser.wait("its count", "document.querySelector('#list .row .count').textContent === '2 keys'");
     browser.wait(
         "a key with its value and size",
         "document.querySelector('#list .key')?.innerText.replace(/\\s+/g, ' ').includes('a000 of a000 7 B')",
@@ -240,34 +257,6 @@ fn it_works_under_another_path_of_a_proxy() {
     assert_eq!(expect_exit(&server.client(&["get", "tools/hammer"], b""), 0), "nail");
     let complaints = browser.complaints();
     assert!(complaints.is_empty(), "{complaints:?}");
-    drop(browser);
-    server.stop();
-}
-
-/// What a token may do is found out by doing it.
-#[test]
-fn a_token_that_reads_a_part_sees_that_and_no_way_to_write() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
-    expect_exit(&server.client(&["put", "mine/1", "read only", "--token", "s3cret"], b""), 0);
-    let browser = Browser::start();
-    open(&browser, &server);
-    browser.run(
-        "const headers = { Authorization: 'Bearer s3cret', 'Content-Type': 'application/json' };
-         const body = JSON.stringify({ name: 'reader', rights: ['read'], prefixes: ['mine/'] });
-         fetch('/kv-store/v1/tokens/', { method: 'POST', headers, body }).then((answer) => answer.json())
-           .then(({ token }) => { sessionStorage.setItem('kvstore-token', token); window.made = true; })",
-    );
-    browser.wait("a token", "window.made");
-    browser.run("location.reload()");
-    browser.type_in("#beginning", "mine/");
-    browser.click("#list form button");
-    click_line(&browser, "1");
-    browser.type_in("#text", "changed");
-    browser.click("#save");
-    wait_for(&browser, "The right write is missing.");
-    browser.wait("no button", "!document.getElementById('new') && !document.getElementById('save')");
-    assert_eq!(browser.run("return document.getElementById('text').readOnly && !document.getElementById('delete')"), true);
     drop(browser);
     server.stop();
 }

@@ -1,11 +1,11 @@
 //! Values in the data browser, driven as a person would: made, edited as they are shown, renamed, imported, deleted.
 
 use kvstore_testkit::Postgres;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
     chromium::Browser,
-    data_browser::{click_line, expect_quiet, line, open, wait_for},
+    data_browser::{click_line, drop_file, expect_quiet, line, open, transfer, wait_for},
     running::{Server, expect_exit, kvstore},
 };
 
@@ -70,6 +70,10 @@ fn tour(server: Server, has_feed: bool) {
     expect_exit(&server.client(&["get", "docs/ada"], b""), 1);
     click_line(&browser, "docs/");
     click_line(&browser, "lovelace");
+    browser.wait(
+        "its preview and count",
+        "document.querySelector('.key .preview')?.innerText === '[1]' && total.innerText.trim() === '1 key'",
+    );
     browser.wait("the value", "document.getElementById('text') !== null");
     browser.click("#key-menu summary");
     browser.click("#delete");
@@ -113,21 +117,9 @@ fn what_others_change_is_shown_as_it_happens() {
     server.stop();
 }
 
-/// Drops a file onto a part of the page.
-fn drop_file(browser: &Browser, selector: &str, name: &str, text: &str) {
-    browser.wait(selector, &format!("document.querySelector('{selector}') !== null"));
-    browser.run(&format!(
-        "const dataTransfer = new DataTransfer(); dataTransfer.items.add(new File([{}], '{name}', {{ type: 'text/plain' }}));
-         document.querySelector('{selector}').dispatchEvent(new DragEvent('drop', {{ dataTransfer, bubbles: true, cancelable: true }}))",
-        Value::from(text)
-    ));
-}
-
 fn import(browser: &Browser, name: &str, text: &str) {
-    drop_file(browser, "#list", name, text);
-    browser.click("#ask button[value=choice]");
-    wait_for(browser, "Import ");
-    browser.click("#ask-ok");
+    transfer::offer(browser, name, text);
+    transfer::confirm(browser, "1 entry");
 }
 
 /// Numbers came in with the digits that JavaScript has, Windows' line breaks were changed, and what was not saved was gone.
@@ -141,19 +133,23 @@ fn importing_and_editing_change_nothing_but_what_was_meant() {
     open(&browser, &server);
     let document = r#"{"id":1234567890123456789,"price":1.10,"of":[{"a":"}"}]}"#;
     import(&browser, "lines.ndjson", &format!("{{\"key\":\"digits\", \"value\": {document}, \"version\": 3}}\n"));
-    wait_for(&browser, "1 entry stored.");
     assert_eq!(get("digits"), document);
     import(&browser, "array.jsonl", &format!("[\n  {{\"key\": \"in an array\",\n \"value\": {document}}}\n]"));
     wait_for(&browser, "in an array");
     assert_eq!(get("in an array"), document);
-    import(&browser, "map.jsonl", &format!("{{\"in a map\": {document}}}"));
+    import(&browser, "map.json", &format!("{{\"in a map\": {document}}}"));
     wait_for(&browser, "in a map");
     assert_eq!(get("in a map"), document);
     import(&browser, "people.csv", "id,name,postcode\r\n7,\"Lovelace, Ada\",01234\r\n");
     browser.wait("the row", &format!("{} !== undefined", line("7")));
     assert_eq!(get("7"), r#"{"name":"Lovelace, Ada","postcode":"01234"}"#);
-    import(&browser, "typo.ndjson", "{\"key\":\"x\",\"value\":\"1\"}\n\n{\"key\":\"y\",\"value\":\"1\",\"typo\":1}\n");
-    wait_for(&browser, "Line 3/typo");
+    transfer::offer(
+        &browser,
+        "type.ndjson",
+        "{\"key\":\"x\",\"value\":\"1\"}\n\n{\"key\":\"y\",\"value\":\"1\",\"content_type\":\"png\"}\n",
+    );
+    browser.click("#import-ok");
+    wait_for(&browser, "Line 3/content_type");
     wait_for(&browser, "Nothing is stored.");
 
     click_line(&browser, "lines");

@@ -19,9 +19,9 @@ fn a_token_is_made_shown_once_and_revoked() {
     browser.wait("the button", "document.querySelector('#create-token') !== null");
     browser.click("#create-token");
     browser.wait("the form", "document.querySelector('#token-name') !== null");
-    browser.type_in("#token-name", "web");
-    browser.click("#new-token input[value=write]");
-    browser.type_in("#token-prefixes", "web:");
+    browser.type_in("#token-name", "web-reader");
+    browser.click("#add-grant");
+    browser.type_in("#token-prefixes-1", "web:");
     browser.picture("token-form");
     browser.click("#new-token .filled");
     browser.wait("the token", "document.querySelector('#made-token') !== null");
@@ -36,16 +36,19 @@ fn a_token_is_made_shown_once_and_revoked() {
     assert!(!put("other").status.success(), "it may write other keys");
 
     browser.click("dialog .filled");
-    browser.wait("its line", "document.querySelector('#tokens tr')?.innerText.includes('read, write')");
+    browser.wait("its line", "document.querySelector('#tokens tr')?.innerText.match(/read on all keys\\s+write on web:/)");
     browser.picture("tokens");
     assert!(!browser.run("return document.body.innerHTML").as_str().expect("a text").contains(token.as_str().expect("a token")));
     browser.resize(400, 900);
     assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth"), true);
+    let lines =
+        "const name = new Range(); name.selectNodeContents(document.querySelector('#tokens th')); return name.getClientRects().length";
+    assert_eq!(browser.run(lines), 1, "the name is not broken");
     browser.picture("tokens-narrow");
     browser.click("#tokens button");
     browser.wait("the question", "document.querySelector('#ask-ok') !== null");
     browser.click("#ask-ok");
-    wait_for(&browser, "web was revoked.");
+    wait_for(&browser, "web-reader was revoked.");
     assert!(!put("web:a").status.success(), "a revoked token is good");
     drop(browser);
     server.stop();

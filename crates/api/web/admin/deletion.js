@@ -1,0 +1,165 @@
+// Deletion of a key, a selection or a folder, with undo.
+//
+// The server has no trash: the page reads the entries first, deletes the revisions that it read, and keeps them for as long as undo is
+// offered. Undo writes them again where the key is still absent, with their types and expiry; versions begin at 1.
+
+import * as api from "./api.js";
+import { batches, itemOf } from "./batches.js";
+import { ask, mayDelete, offerUndo, tell } from "./dialogs.js";
+import { announce, reloadAll } from "./feed.js";
+import { object } from "./json.js";
+import { itemMembers, parseEntry } from "./stored.js";
+import { counted, some } from "./words.js";
+
+/** What the page keeps for an undo. */
+const KEPT_KEYS_MAX = 10_000;
+const KEPT_CHARS_MAX = 64 << 20;
+const ATTEMPTS = 3;
+
+const NO_UNDO = "This can't be undone.";
+const outlook = (count) => (count > KEPT_KEYS_MAX ? NO_UNDO : "You can undo it for ten seconds.");
+
+/** An entry of an answer as `{key, revision, expiresAt, json}`; `json` has the members that store it again. */
+function kept(text) {
+  const entry = parseEntry(text);
+  return { key: entry.key, revision: entry.revision, expiresAt: entry.expiresAt && Date.parse(entry.expiresAt), json: object(itemMembers(entry)) };
+}
+
+/** The entries of those keys that exist. */
+async function* entriesOf(keys) {
+  for await (const text of api.entriesOf(keys)) yield kept(text);
+}
+
+async function* entriesBelow(prefix) {
+  for await (const text of api.entriesBelow(prefix)) yield kept(text);
+}
+
+/** All entries; null where they are more than the page keeps. */
+async function collect(entries) {
+  const all = [];
+  let chars = 0;
+  for await (const entry of entries) {
+    chars += entry.json.length;
+    if (all.push(entry) > KEPT_KEYS_MAX || chars > KEPT_CHARS_MAX) return null;
+  }
+  return all;
+}
+
+const deletion = ({ key, revision }) => `{"key":${JSON.stringify(key)},"delete":true${revision ? `,"if_match":${revision}` : ""}}`;
+const keysOf = (entries) => entries.map(({ key }) => key);
+
+/** Deletes entries, and gives them as they were then. One that changed is read again; one that keeps changing goes without a condition. */
+async function deletePart(part) {
+  for (let [entries, attempt] = [part, 1]; entries.length; attempt += 1) {
+    try {
+      await api.batch(entries.map(({ key, revision }) => deletion({ key, revision: attempt < ATTEMPTS && revision })));
+      return entries;
+    } catch (error) {
+      if (error.status !== 412) throw error;
+      entries = await collect(entriesOf(keysOf(entries)));
+      if (!entries) throw new Error("These keys are being changed: try again.");
+    }
+  }
+  return [];
+}
+
+const creation = (entry) => `${itemOf(entry).slice(0, -1)},"if_none_match":"*"}`;
+
+/** Stores the entries whose keys are absent; gives their number. */
+async function restorePart(part) {
+  for (let [entries, attempt] = [part, 1]; entries.length; attempt += 1) {
+    try {
+      await api.batch(entries.map(creation));
+      return entries.length;
+    } catch (error) {
+      if (error.status !== 412 || attempt === ATTEMPTS) throw error;
+      const taken = new Set();
+      for await (const { key } of entriesOf(keysOf(entries))) taken.add(key);
+      entries = entries.filter(({ key }) => !taken.has(key));
+    }
+  }
+  return 0;
+}
+
+/** The undo of a deletion. After a failure it can be called again, and goes on where it was. */
+function undoOf(entries) {
+  const parts = [...batches(entries)];
+  let [restored, expired] = [0, 0];
+  return async () => {
+    try {
+      for (; parts.length; parts.shift()) {
+        const live = parts[0].filter(({ expiresAt }) => !expiresAt || expiresAt > Date.now());
+        restored += await restorePart(live);
+        expired += parts[0].length - live.length;
+      }
+    } finally {
+      reloadAll();
+    }
+    const taken = entries.length - restored - expired;
+    tell([
+      `${counted(restored, "key")} restored.`,
+      taken && `${counted(taken, "key")} written since then kept the newer value.`,
+      expired && `${counted(expired, "key")} had expired.`,
+    ].filter(Boolean).join(" "));
+  };
+}
+
+async function deleteWithUndo(entries) {
+  const deleted = [];
+  try {
+    for (const part of batches(entries)) deleted.push(...await deletePart(part));
+  } finally {
+    // Also of the parts before one that failed.
+    announce(keysOf(deleted).map((key) => ({ type: "delete", key, revision: Infinity })));
+    if (deleted.length) offerUndo(`${counted(deleted.length, "key")} deleted.`, undoOf(deleted));
+  }
+}
+
+/** Deletes after a question, with undo where the entries can be kept, and else by `forGood`. Gives whether they are deleted. */
+async function deleteMany({ total, which, entries, forGood }) {
+  const count = counted(total, "key");
+  if (!(await mayDelete(total, { title: `Delete ${count}?`, text: `${which} ${outlook(total)}`, ok: `Delete ${count}` }))) return false;
+  const all = total <= KEPT_KEYS_MAX && await collect(entries);
+  if (all) {
+    await deleteWithUndo(all);
+    return true;
+  }
+  const question = { title: "Delete without undo?", text: `These values are too large for the page to keep. ${NO_UNDO}`, ok: "Delete", danger: true };
+  if (all === null && !(await ask(question))) return false;
+  try {
+    tell(`${counted(await forGood(), "key")} deleted.`);
+  } finally {
+    reloadAll();
+  }
+  return true;
+}
+
+/** Deletes the keys that begin with a prefix. */
+export async function deleteRange(prefix) {
+  tell("Counting…");
+  const total = await api.count(prefix);
+  tell(total ? null : "There is nothing to delete.");
+  if (!total) return false;
+  const which = prefix ? `All keys that begin with ${JSON.stringify(prefix)}.` : "All keys of this store.";
+  const forGood = () => api.deleteRange(prefix, (done) => tell(`${done.toLocaleString("en")} deleted…`));
+  return deleteMany({ total, which, entries: entriesBelow(prefix), forGood });
+}
+
+/** Deletes these keys. */
+export function deleteKeys(keys) {
+  const forGood = async () => {
+    for (const part of batches(keys.map((key) => ({ key, json: deletion({ key }) })))) await api.batch(part.map(({ json }) => json));
+    return keys.length;
+  };
+  return deleteMany({ total: keys.length, which: `${some(keys)}.`, entries: entriesOf(keys), forGood });
+}
+
+/** Deletes a key, if it still has the revision that is shown. */
+export async function deleteKey(key, revision) {
+  if (!(await mayDelete(1, { title: "Delete this key?", text: `${key}. ${outlook(1)}` }))) return false;
+  const { value: entry } = await entriesOf([key]).next();
+  await api.remove(key, revision);
+  announce([{ type: "delete", key, revision: Infinity }]);
+  offerUndo("Deleted.", undoOf([entry]));
+  return true;
+}

@@ -1,0 +1,66 @@
+// The lines of the list: a folder with its count and share, a key with its value's kind and beginning.
+
+import { useCount } from "./counts.js";
+import { attempt } from "./dialogs.js";
+import { Icon } from "./icons.js";
+import { link } from "./place.js";
+import { usePreview, useThumbnail } from "./previews.js";
+import { exact, keyCount, shortAgo, shortDuration, size, timeLeft, visible } from "./words.js";
+import { html } from "./preact.js";
+
+/** A name below the prefix, with what was searched for marked. */
+function Name({ name, prefix, search }) {
+  const shown = (name.startsWith(prefix) && name.slice(prefix.length)) || name;
+  const at = search ? shown.indexOf(search) : -1;
+  if (at < 0) return visible(shown);
+  const end = at + search.length;
+  return [shown.slice(0, at), html`<mark>${shown.slice(at, end)}</mark>`, shown.slice(end)];
+}
+
+const Row = ({ at, kind, isCurrent, children }) =>
+  html`<div role="row" class=${`row ${kind}`} aria-rowindex=${at + 2} aria-current=${isCurrent ? "true" : undefined}
+    style=${{ top: `calc(${at} * var(--row))` }}>${children}</div>`;
+
+/** A folder's part of all keys of the folder around it, once both are counted. */
+function Share({ count, whole }) {
+  if (count?.state !== "exact" || whole?.state !== "exact" || !whole.total) return null;
+  const percent = Math.min(100, (100 * count.total) / whole.total);
+  const rounded = percent > 0 && percent < 1 ? "<1" : percent > 99 && percent < 100 ? ">99" : Math.round(percent);
+  return html`<span class="meter" aria-hidden="true"><span style=${{ width: `${percent}%` }}></span></span><span class="percent">${rounded}%</span>`;
+}
+
+export function Folder({ at, name, model, tabIndex, whole }) {
+  const count = useCount(name);
+  return html`<${Row} at=${at} kind="folder">
+    <span role="cell" class="sign"><${Icon} name="folder" /></span>
+    <span role="cell" class="name"><a href=${link({ prefix: name })} title=${name} tabIndex=${tabIndex}><${Name} name=${name} ...${model} /></a></span>
+    <span role="cell" class="amount"><span class="count">${keyCount(count)}</span><${Share} count=${count} whole=${whole} /></span>
+  <//>`;
+}
+
+/** Keys follow the folders at once, however many more of those there are. */
+export const MoreFolders = ({ at, model, tabIndex }) => html`<${Row} at=${at} kind="folder">
+  <span role="cell" class="name">
+    <button type="button" class="plain" id="more-folders" tabIndex=${tabIndex} onClick=${() => attempt(() => model.moreFolders())}>More folders…</button>
+  </span>
+<//>`;
+
+export function Key({ at, entry, model, tabIndex, isCurrent, isSelected, select }) {
+  const preview = usePreview(entry);
+  const thumbnail = useThumbnail(entry, preview);
+  const { length, text, kind, label } = preview;
+  const { key, expires_at: expires, updated_at: updated } = entry;
+  return html`<${Row} at=${at} kind="key" isCurrent=${isCurrent}>
+    <span role="cell" class="check"><label>
+      <input type="checkbox" tabIndex="-1" checked=${isSelected} aria-label=${`Select ${key}`} onClick=${(event) => select(key, event.shiftKey)} />
+    </label></span>
+    <span role="cell" class="sign" data-kind=${kind} aria-label=${kind}>
+      ${thumbnail ? html`<img src=${thumbnail} alt="" />` : kind && html`<${Icon} name=${kind} />`}
+    </span>
+    <span role="cell" class="name"><a href=${link({ key })} title=${key} tabIndex=${tabIndex}><${Name} name=${key} ...${model} /></a></span>
+    <span role="cell" class="preview">${text ?? (label && html`<em>${label}</em>`)}</span>
+    <span role="cell" class="size">${length !== undefined && size(length)}</span>
+    <span role="cell" class="expires" title=${expires && exact(expires)}>${expires && shortDuration(timeLeft(expires))}</span>
+    <span role="cell" class="updated" title=${exact(updated)}>${shortAgo(updated)}</span>
+  <//>`;
+}

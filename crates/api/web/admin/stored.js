@@ -1,0 +1,25 @@
+// Entries of the server's answers, taken apart and put together as items that store the same bytes.
+
+import { base64OfText } from "./bytes.js";
+import { verbatimMembers } from "./json.js";
+
+/** An entry of an answer: `form` is "document", "text" or "base64", and `value` is the text of that form. */
+export function parseEntry(json) {
+  const entry = verbatimMembers(json);
+  const parsed = (name) => JSON.parse(entry.get(name) ?? "null");
+  const type = parsed("content_type");
+  const form = entry.has("encoding") ? "base64" : type === "application/json" ? "document" : "text";
+  const value = form === "document" ? entry.get("value") : parsed("value");
+  return { key: parsed("key"), form, value, type, expiresAt: parsed("expires_at"), revision: entry.get("revision") };
+}
+
+export const asBytes = (entry) => ({ ...entry, form: "base64", value: base64OfText(entry.value) });
+
+/** The members that store an entry again, byte for byte: JSON texts without line breaks. */
+export function itemMembers(given) {
+  // An item would lose the white space around a document, and write the escapes of a string in its own way.
+  const isAltered = given.form === "document" && (/[\r\n]|^\s|\s$/u.test(given.value) || (given.value.startsWith('"') && given.value.includes("\\")));
+  const { key, form, value, type } = isAltered ? asBytes(given) : given;
+  const parts = [["key", key], ["value", value], ["encoding", form === "base64" ? form : null], ["content_type", type]];
+  return parts.filter(([, text]) => text !== null).map(([name, text]) => [name, name === "value" && form === "document" ? text : JSON.stringify(text)]);
+}

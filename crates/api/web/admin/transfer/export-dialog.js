@@ -1,0 +1,67 @@
+// Export: the choice of a form, and the download.
+
+import * as api from "../api.js";
+import { saveFile } from "../bytes.js";
+import { open, tell } from "../dialogs.js";
+import { parseEntry } from "../stored.js";
+import { counted } from "../words.js";
+import { html, useState } from "../preact.js";
+import { asLines, asTable } from "./export.js";
+
+/** What the page holds of an export. */
+const CHARS_MAX = 512 << 20;
+
+const FORMS = [
+  ["lines", "JSON lines", "For programs, and for an exact copy."],
+  ["columns", "Table with a column for each member", "For spreadsheets: numbers add up."],
+  ["entries", "Table with each value in one cell", "The columns key and value."],
+];
+
+function Choice({ title, close }) {
+  const [form, choose] = useState("lines");
+  const submit = (event) => {
+    event.preventDefault();
+    const { delimiter, compact } = event.target.elements;
+    close({ form, delimiter: delimiter?.value, isCompact: compact?.checked });
+  };
+  // Excel takes the separator from the system, which has a semicolon where it has a decimal comma.
+  const usual = (0.5).toLocaleString().includes(",") ? ";" : ",";
+  return html`<form id="export-form" onSubmit=${submit}>
+    <h2 id="dialog-title">${title}</h2>
+    <fieldset class="choices"><legend class="hidden">Form</legend>${FORMS.map(([value, name, text]) => html`<label>
+      <input type="radio" name="form" value=${value} checked=${value === form} onChange=${() => choose(value)} />
+      <span>${name}<span class="quiet">${text}</span></span>
+    </label>`)}</fieldset>
+    ${form === "lines"
+      ? html`<fieldset><label><input type="checkbox" name="compact" /> Put indented documents on one line, not in base64</label></fieldset>`
+      : html`<label for="export-delimiter">Separator and numbers</label>
+        <select id="export-delimiter" name="delimiter">
+          ${[[",", "Comma, 1.5"], [";", "Semicolon, 1,5 (Excel in Europe)"], ["\t", "Tab, 1.5"]].map(([sign, name]) => html`
+            <option value=${sign} defaultSelected=${sign === usual}>${name}</option>`)}
+        </select>`}
+    <div class="actions"><button type="button" onClick=${() => close(null)}>Cancel</button><button class="filled" id="export-ok">Export</button></div>
+  </form>`;
+}
+
+async function exportEntries(title, found) {
+  const choice = await open(Choice, { title });
+  if (!choice) return;
+  const entries = [];
+  let chars = 0;
+  for await (const json of found) {
+    chars += json.length;
+    if (chars > CHARS_MAX) throw new Error("These entries are too large for a page to hold: use kvstore export.");
+    if (entries.push(parseEntry(json)) % 1000 === 0) tell(`${entries.length.toLocaleString("en")} read…`);
+  }
+  const { form, delimiter } = choice;
+  if (form === "lines") saveFile(new Blob(asLines(entries, choice), { type: "application/x-ndjson" }), "kvstore.ndjson");
+  else {
+    // Without a byte order mark Excel takes a table for one in the encoding of Windows.
+    const rows = asTable(entries, { columns: form === "columns", delimiter, bom: form === "columns" || undefined });
+    saveFile(new Blob(rows, { type: "text/csv" }), delimiter === "\t" ? "kvstore.tsv" : "kvstore.csv");
+  }
+  tell(`${counted(entries.length, "entry", "entries")} exported.`);
+}
+
+export const exportRange = (prefix) => exportEntries(prefix ? `Export the keys that begin with “${prefix}”` : "Export all keys", api.entriesBelow(prefix));
+export const exportKeys = (keys) => exportEntries(`Export ${counted(keys.length, "key")}`, api.entriesOf(keys));

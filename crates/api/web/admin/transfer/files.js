@@ -1,0 +1,46 @@
+// Files that are chosen or dropped: stored as values, or imported.
+
+import * as api from "../api.js";
+import { ask, tell } from "../dialogs.js";
+import { choose } from "../drop.js";
+import { announce } from "../feed.js";
+import { size, some } from "../words.js";
+
+const IMPORTABLE = [".ndjson", ".jsonl", ".json", ".csv", ".tsv", ".txt"];
+const isImportable = (file) => IMPORTABLE.some((end) => file.name.toLowerCase().endsWith(end));
+
+/** The readers of files are loaded when they are needed. */
+const importFile = async (file, prefix) => (await import("./import-dialog.js")).importFile(file, prefix);
+
+export async function chooseImport(prefix) {
+  // Any file, so that a workbook gets the advice that helps.
+  const [file] = await choose();
+  if (file) await importFile(file, prefix);
+}
+
+/** Stores dropped files as values, each under its name; a file of entries can be imported instead. */
+export async function storeFiles(files, prefix) {
+  const [first] = files;
+  const total = size(files.reduce((sum, file) => sum + file.size, 0));
+  const choice = await ask({
+    title: files.length === 1 ? `Store ${first.name}?` : `Store ${files.length} files?`,
+    text: `${total}, under ${some(files.map((file) => prefix + file.name))}.`,
+    choice: files.length === 1 && isImportable(first) && "Import its entries",
+    ok: "Store",
+  });
+  if (choice === "choice") await importFile(first, prefix);
+  if (choice !== "ok") return;
+  for (const file of files) {
+    const key = prefix + file.name;
+    const entry = await api.write(key, file, { type: file.type, revision: 0 }).catch((error) => {
+      throw error.status === 412 ? new Error(`There is a key ${key} already: open it and drop the file there.`) : error;
+    });
+    announce([{ type: "put", ...entry }]);
+  }
+  tell(files.length === 1 ? "Stored." : `${files.length} files stored.`);
+}
+
+export async function chooseFiles(prefix) {
+  const files = await choose({ multiple: true });
+  if (files.length) await storeFiles(files, prefix);
+}

@@ -1,0 +1,60 @@
+// A file as entries, in the forms that `kvstore import` reads. It knows no element of the page, and sends nothing.
+
+import { Items, quoted } from "./items.js";
+import { formOfJson, readJson } from "./json-import.js";
+import { findHeader, likelyNames } from "./table-header.js";
+import { readTable } from "./table-import.js";
+
+/** Files that are no text, by their first bytes. */
+const SIGNATURES = [
+  [/^PK\x03\x04/u, "a workbook, or another ZIP archive: save the sheet as “CSV UTF-8”, or unpack it"],
+  [/^\xd0\xcf\x11\xe0/u, "a workbook: save the sheet as “CSV UTF-8”"],
+  [/^(?:REDIS0|VALKEY0)/u, "a dump of Redis or Valkey: start a server with it, and run kvstore import --from-redis URL"],
+  [/^SQLite format 3\0/u, "a database of SQLite: write a table with sqlite3 -csv -header, and import that"],
+  [/^(?:\x1f\x8b|\x28\xb5\x2f\xfd)/u, "compressed: unpack it"],
+];
+
+/** The text of a file in UTF-8 or UTF-16, with or without a byte order mark. */
+export function decode(bytes) {
+  const first = String.fromCharCode(...bytes.subarray(0, 16));
+  const [, other] = SIGNATURES.find(([signature]) => signature.test(first)) ?? [];
+  if (other) throw new Error(`The file is ${other}.`);
+  // Without a mark, UTF-16 has a zero beside its first letter.
+  const encoding = /^(?:\xff\xfe|[^\0]\0)/u.test(first) ? "utf-16le" : /^(?:\xfe\xff|\0[^\0])/u.test(first) ? "utf-16be" : "utf-8";
+  try {
+    return new TextDecoder(encoding, { fatal: true }).decode(bytes);
+  } catch {
+    throw new Error(`The file is ${encoding === "utf-8" ? "not UTF-8, but probably in an encoding of Windows" : "damaged UTF-16"}: save it as UTF-8, a table as “CSV UTF-8”.`);
+  }
+}
+
+/**
+ * What a text holds, and what has to be chosen before it can be read: `{isTable, form, keys, question}`. The form "rows" needs one of
+ * the `keys`. A table takes the option `delimiter`.
+ */
+export function examine(text, fileName, { delimiter } = {}) {
+  if (!text.trim()) throw new Error("The file is empty.");
+  const header = findHeader(text, { delimiter });
+  if (/^\s*[{[]/u.test(text) && !(header && /\.[ct]sv$/iu.test(fileName))) return formOfJson(text, fileName);
+  // Lines of JSON below something else are no table, though they have commas.
+  if (!header && /^[{[]\s*["{]/mu.test(text.slice(0, 10_000))) return formOfJson(text, fileName);
+  const keys = header?.names.filter(Boolean) ?? likelyNames(text, { delimiter });
+  const question = keys.length ? "Choose the column with the key." : "The file is neither JSON nor a table with a header of two columns or more.";
+  return { isTable: true, form: header?.kind ?? "rows", keys, question };
+}
+
+/**
+ * The entries of a text that was examined: `{all, warnings}`. Options are `key`, `prefix`, `isMap` for JSON, and `numbers`, `delimiter`
+ * and `decimal` for tables. It throws at the first fault, with its place.
+ */
+export function read(text, examined, options) {
+  if (examined.form === "rows" && options.key === undefined && !options.isMap) throw new Error(examined.question);
+  const [items, notes] = [new Items(), []];
+  if (examined.isTable) {
+    const header = findHeader(text, options);
+    if (!header) throw new Error(`The table has no column ${quoted(options.key)}.`);
+    if (header.row > 1) notes.push(`The header is in row ${header.row}; the rows before it are passed over.`);
+    readTable(text, header, options, items);
+  } else readJson(examined, options, items);
+  return { all: items.all, warnings: [...notes, ...items.warnings] };
+}

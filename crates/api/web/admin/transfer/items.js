@@ -1,0 +1,123 @@
+// The entries of an import, whatever form the file has: each is checked here, before anything is sent, and what is lost is counted.
+
+import { mistake, object } from "../json.js";
+
+const KEY_CHARS_MAX = 255;
+const TTL_SECONDS_MAX = 315_360_000;
+/** What a store gives each entry. An export with metadata has them all. */
+const METADATA = ["version", "revision", "created_at", "updated_at"];
+export const ITEM_MEMBERS = ["key", "value", "encoding", "content_type", "ttl", "expires_at", ...METADATA];
+
+export const quoted = JSON.stringify;
+
+/** Gives what `work` gives; its error begins with the place. */
+export function at(place, work) {
+  try {
+    return work();
+  } catch (error) {
+    throw new Error(`${place}: ${error.message}`, { cause: error });
+  }
+}
+
+/** `{time, hasZone}` of RFC 3339, or of a date with perhaps a time of day, which is taken as UTC; null for anything else. */
+export function readTime(text) {
+  const [, day, clock = "00:00", zone] = /^(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?)?$/u.exec(text.toUpperCase()) ?? [];
+  const time = Date.parse(`${day}T${clock}${zone?.length === 3 ? `${zone}:00` : zone ?? "Z"}`);
+  // JavaScript takes the 30th of February.
+  return Number.isNaN(time) || !new Date(day).toISOString().startsWith(day) ? null : { time, hasZone: Boolean(zone) };
+}
+
+function string(entry, name) {
+  const json = entry.get(name) ?? "null";
+  if (json !== "null" && !json.startsWith('"')) throw new Error(`${quoted(name)} must be a string`);
+  return JSON.parse(json);
+}
+
+function checkedKey(entry) {
+  const key = string(entry, "key");
+  if (!key) throw new Error("the key is empty");
+  if (key.length > KEY_CHARS_MAX && [...key].length > KEY_CHARS_MAX) throw new Error(`the key has more than ${KEY_CHARS_MAX} characters`);
+  if (key.includes("\0") || !key.isWellFormed()) throw new Error("the key has a NUL, or half a character");
+  return key;
+}
+
+function checkEncoding(entry) {
+  const encoding = string(entry, "encoding");
+  if (encoding === null) return;
+  if (encoding !== "base64") throw new Error(`the encoding is ${quoted(encoding)}, and must be "base64" or none`);
+  const digits = string(entry, "value");
+  if (digits === null || digits.length % 4 || !/^[A-Za-z\d+/]*={0,2}$/.test(digits)) throw new Error("the value is not base64");
+}
+
+/** The seconds of a time to live, in any form that spreadsheets give them: `3600`, `3600.0`, `"3600"`. */
+function seconds(json) {
+  const text = json.replaceAll('"', "").trim();
+  if (mistake(text) || !Number.isInteger(Number(text)) || Number(text) < 1) throw new Error(`"ttl" must be a whole number from 1 up; got ${json}`);
+  return Number(text);
+}
+
+export class Items {
+  /** By key: `{key, place, json, expiresAt}`. Of two with one key the later counts. */
+  #items = new Map();
+  /** How many entries each warning is of. */
+  #warnings = new Map();
+
+  get all() {
+    return [...this.#items.values()];
+  }
+
+  /** Sentences, each with its count. */
+  get warnings() {
+    return [...this.#warnings].map(([text, count]) => `${count.toLocaleString("en")} ${count === 1 ? "entry" : "entries"} ${text}.`);
+  }
+
+  /** Counts one more entry of which this is to be said. */
+  warn(text) {
+    if (text) this.#warnings.set(text, (this.#warnings.get(text) ?? 0) + 1);
+  }
+
+  /** Adds a key with the JSON of its value. */
+  put(key, value, place) {
+    this.add(new Map([["key", quoted(key)], ["value", value]]), place);
+  }
+
+  /** Adds an item, given as a Map of names and JSON texts. */
+  add(entry, place) {
+    const missing = ["key", "value"].find((name) => !entry.has(name));
+    if (missing) throw new Error(`it has no ${quoted(missing)}`);
+    this.#checkMembers(entry);
+    const key = checkedKey(entry);
+    checkEncoding(entry);
+    const { ttl, expiresAt } = this.#expiry(entry);
+    if (expiresAt <= Date.now()) {
+      this.warn("had expired, and will not be stored");
+      return;
+    }
+    const kept = ["key", "value"].map((name) => [name, entry.get(name)]);
+    for (const name of ["encoding", "content_type"]) if (string(entry, name) !== null) kept.push([name, entry.get(name)]);
+    if (ttl) kept.push(["ttl", String(ttl)]);
+    if (this.#items.has(key)) this.warn("had the key of an earlier row: the later one counts");
+    this.#items.set(key, { key, place, json: object(kept), expiresAt });
+  }
+
+  /** An export of a later version may have more members. In any other item an unknown one is a mistake. */
+  #checkMembers(entry) {
+    for (const name of entry.keys()) {
+      if (ITEM_MEMBERS.includes(name)) continue;
+      if (!METADATA.every((known) => entry.has(known))) throw new Error(`the member ${quoted(name)} is unknown`);
+      this.warn(`had the member ${quoted(name)} of a later version, which is not kept`);
+    }
+  }
+
+  #expiry(entry) {
+    const [given, end] = [entry.get("ttl") ?? "null", string(entry, "expires_at")];
+    if (given === "null" && end === null) return {};
+    if (given !== "null" && end !== null) throw new Error('it has both "ttl" and "expires_at"; give one');
+    const time = end !== null && readTime(end);
+    if (end !== null && !time?.hasZone) throw new Error(`"expires_at" is no time like 2026-11-22T21:00:00Z: ${quoted(end)}`);
+    const ttl = time ? (time.time - Date.now()) / 1000 : seconds(given);
+    if (ttl <= TTL_SECONDS_MAX) return time ? { expiresAt: time.time } : { ttl };
+    this.warn("had a time to live of more than ten years, and will expire after ten");
+    return { ttl: TTL_SECONDS_MAX };
+  }
+}

@@ -1,0 +1,107 @@
+// JSON files as entries: items in lines or an array, one object of keys and values, the rows of another database.
+//
+// The whole file is read before its form is judged, and no form is guessed from one member: where two are possible, the user chooses.
+
+import { documents, elements, members, withoutLineBreaks } from "../json.js";
+import { at, ITEM_MEMBERS, quoted } from "./items.js";
+import { isNumber } from "./numbers.js";
+import { entriesOfEtcd, fromEtcd, isOfEtcd, OTHER_MEMBERS, translated } from "./other-stores.js";
+
+/** What APIs put beside the rows of a page, in small letters and without underscores. */
+const OF_PAGES = ["page", "perpage", "count", "total", "totalitems", "totalcount", "totalrows", "offset", "hasmore", "next", "nextcursor", "nextpagetoken"];
+/** Members that are offered as the key of a row, and how deep they may lie. */
+const KEY_CHOICES_MAX = 100;
+const KEY_DEPTH_MAX = 3;
+
+const isObject = (json) => json.startsWith("{");
+const isItem = (entry) => entry.has("key") && entry.has("value");
+const foreignMembers = (entry) => [...entry.keys()].filter((name) => !ITEM_MEMBERS.includes(name) && !OTHER_MEMBERS.includes(name));
+const numbered = (list) => list.map((json, index) => ({ json, place: `Item ${index + 1}` }));
+
+/** An item that lacks its key or its value, or an object of keys and values with such a key. */
+function resemblesItem(entry) {
+  const names = [...entry.keys()];
+  return ["key", "value"].some((name) => names[0] === name || (entry.has(name) && foreignMembers(entry).length <= 1));
+}
+
+/** The member that is an array of objects, if there is exactly one. */
+function arrayOfRows(entry) {
+  const found = [...entry].filter(([, json]) => json.startsWith("[") && elements(json).some(isObject));
+  return found.length === 1 ? found[0][0] : undefined;
+}
+
+/** The member with the rows, if the object may be a page of an API. */
+function rowsOfPage(entry) {
+  const name = arrayOfRows(entry);
+  const hasPaging = [...entry.keys()].some((other) => OF_PAGES.includes(other.toLowerCase().replaceAll("_", "")));
+  return hasPaging || name?.toLowerCase() === "items" ? name : undefined;
+}
+
+/** The objects of a file, out of the arrays or the pages that hold them. */
+function objectsOf(parts, within) {
+  const isList = ({ json }) => json.startsWith("[") || (within !== undefined && isObject(json));
+  if (!parts.some(isList)) return parts;
+  const unpacked = (part) => (isList(part) ? elements(isObject(part.json) ? members(part.json).get(within) ?? "[]" : part.json) : [part.json]);
+  return numbered(parts.flatMap(unpacked));
+}
+
+/** The names, and below them the JSON pointers, of the strings and numbers in a row. */
+function keyChoices(json, path = []) {
+  if (!isObject(json)) {
+    const pointer = path.map((name) => `/${name.replaceAll("~", "~0").replaceAll("/", "~1")}`).join("");
+    return path.length && (json.startsWith('"') || isNumber(json)) ? [path.length === 1 && !path[0].startsWith("/") ? path[0] : pointer] : [];
+  }
+  if (path.length === KEY_DEPTH_MAX) return [];
+  return [...members(json)].slice(0, KEY_CHOICES_MAX).flatMap(([name, member]) => keyChoices(member, [...path, name])).slice(0, KEY_CHOICES_MAX);
+}
+
+const ofRows = (objects, question, mayBeMap = false) => ({ form: "rows", objects, question, mayBeMap, keys: keyChoices(objects[0].json) });
+
+/**
+ * The form of a JSON file: `{form, objects}`, where the form is "items", "map", "etcd" or "rows". Rows need a choice: they have a `question`,
+ * the `keys` that can be chosen, and `mayBeMap` where the file can also be one object of keys and values.
+ */
+export function formOfJson(text, fileName) {
+  const parts = documents(text).map(({ json, line }) => ({ json, place: `Line ${line}` }));
+  const [{ json }] = parts;
+  const first = isObject(json) ? members(json) : new Map();
+  const isBatch = first.size === 1 && first.get("items")?.startsWith("[");
+  if (parts.length > 1 || !isObject(json) || isBatch || isItem(first)) {
+    const objects = objectsOf(parts, isBatch ? "items" : isItem(first) ? undefined : rowsOfPage(first));
+    const entry = objects.length && isObject(objects[0].json) ? members(objects[0].json) : null;
+    if (!entry || isItem(entry) || (resemblesItem(entry) && !foreignMembers(entry).length)) return { form: "items", objects };
+    const mayBeMap = Boolean(isBatch) && parts.length === 1;
+    return { ...ofRows(objects, "The file has rows without “key” and “value”. Choose the member with the key.", mayBeMap), whole: first };
+  }
+  if (isOfEtcd(first)) return { form: "etcd", objects: numbered(entriesOfEtcd(first)) };
+  const within = rowsOfPage(first);
+  const isLines = /\.(?:ndjson|jsonl)$/iu.test(fileName) && !json.includes("\n");
+  const other = within !== undefined ? `a page with rows in ${quoted(within)}` : (resemblesItem(first) || isLines) && "a single row";
+  if (!other) return { form: "map", whole: first };
+  return { ...ofRows(objectsOf(parts, within), `The file may be an object of keys and values, or ${other}. Choose where the keys are.`, true), whole: first };
+}
+
+function keyOfRow(json, key) {
+  const path = key.startsWith("/") ? key.slice(1).split("/").map((name) => name.replaceAll("~1", "/").replaceAll("~0", "~")) : [key];
+  const found = path.reduce((within, name) => (within && isObject(within) ? members(within).get(name) : undefined), json);
+  if (!found) throw new Error(`the row has no member ${quoted(key)}`);
+  if (found === '""') throw new Error(`the member ${quoted(key)} is empty`);
+  if (!isNumber(found) && !found.startsWith('"')) throw new Error(`the member ${quoted(key)} is neither a string nor a number`);
+  return isNumber(found) ? found : JSON.parse(found);
+}
+
+/** Adds the entries of a file in this form to `items`. Rows need the option `key`, or `isMap`, and take `prefix`. */
+export function readJson({ form, objects, whole }, { key, prefix = "", isMap }, items) {
+  if (form === "map" || isMap) {
+    for (const [name, json] of whole) at(`Key ${quoted(name)}`, () => items.put(name, json, `Key ${quoted(name)}`));
+    return;
+  }
+  const add = (json, place) => {
+    if (!isObject(json)) throw new Error("it is not a JSON object");
+    if (form === "rows") return items.put(prefix + keyOfRow(json, key), withoutLineBreaks(json), place);
+    const { entry, loses } = (form === "etcd" ? fromEtcd : translated)(members(place.startsWith("Line") ? withoutLineBreaks(json) : json));
+    items.warn(loses);
+    return items.add(entry, place);
+  };
+  for (const { json, place } of objects) at(place, () => add(json, place));
+}

@@ -1,0 +1,95 @@
+// Items that other programs write, each known by all of its members: Cloudflare's `kv bulk put`, redis-dump, Consul, Deno's kv-utils, etcd.
+
+import { fromBase64, text as decoded } from "../bytes.js";
+import { elements, members, object } from "../json.js";
+import { quoted } from "./items.js";
+
+const KEYS_MEET = "had a key that this store does not tell from others: of such entries the last one counts";
+const BASE64 = ["encoding", '"base64"'];
+const DENO_SCALARS = ["string", "bigint", "KvU64", "number", "boolean", "null"];
+
+const parsed = (entry, name) => JSON.parse(entry.get(name) ?? "null");
+
+function cloudflare(entry) {
+  const [ttl, end] = [parsed(entry, "expiration_ttl"), parsed(entry, "expiration")];
+  const expiry = ttl !== null ? ["ttl", quoted(ttl)] : end !== null && ["expires_at", quoted(new Date(end * 1000).toISOString())];
+  const item = [["key", entry.get("key")], ["value", entry.get("value")], parsed(entry, "base64") && BASE64, expiry];
+  return { item, loses: parsed(entry, "metadata") !== null && "had metadata, which is not kept" };
+}
+
+function consul(entry) {
+  const isElsewhere = ["namespace", "partition"].some((name) => (parsed(entry, name) || "default") !== "default");
+  const item = [["key", entry.get("key")], ["value", quoted(parsed(entry, "value") ?? "")], BASE64];
+  return { item, loses: isElsewhere ? KEYS_MEET : parsed(entry, "flags") !== 0 && "had flags, which are not kept" };
+}
+
+function redisDump(entry) {
+  const type = parsed(entry, "type");
+  if (type !== "string") throw new Error(`the key ${entry.get("key")} is a ${type} of Redis, and only strings are imported`);
+  const item = [["key", entry.get("key")], ["value", entry.get("value")], parsed(entry, "ttl") > 0 && ["ttl", entry.get("ttl")]];
+  return { item, loses: parsed(entry, "db") > 0 && KEYS_MEET };
+}
+
+/** Deno writes each value as its type and its JSON. */
+const typed = (json) => ({ type: parsed(members(json), "type"), json: members(json).get("value") ?? "null" });
+
+function denoDocument({ type, json }) {
+  if (DENO_SCALARS.includes(type)) return json;
+  if (type === "Array") return `[${elements(json).map((element) => denoDocument(typed(element))).join()}]`;
+  if (type !== "object") throw new Error(`the value has the type ${type} of Deno, which this store does not have`);
+  return object([...members(json)].sort(([one], [other]) => (one < other ? -1 : 1)).map(([name, member]) => [name, denoDocument(typed(member))]));
+}
+
+function deno(entry) {
+  const parts = elements(entry.get("key")).map(typed).map(({ type, json }) => {
+    if (!["string", "bigint", "number", "boolean"].includes(type)) throw new Error(`the key has a part of the type ${type}, which is no text`);
+    return { type, text: json.startsWith('"') ? JSON.parse(json) : json };
+  });
+  const value = typed(entry.get("value"));
+  const isBytes = ["Uint8Array", "ArrayBuffer"].includes(value.type);
+  const json = isBytes ? quoted(btoa(atob(JSON.parse(value.json).replaceAll("-", "+").replaceAll("_", "/")))) : denoDocument(value);
+  const item = [["key", quoted(parts.map(({ text }) => text).join("/"))], ["value", json], isBytes && BASE64];
+  return { item, loses: parts.some(({ type, text }) => type !== "string" || text.includes("/")) && KEYS_MEET };
+}
+
+/** Each program's members, and what tells its items from ours. */
+const PROGRAMS = [
+  [deno, ["versionstamp"], (entry) => entry.get("key").startsWith("[") && entry.get("value")?.startsWith("{")],
+  [redisDump, ["db", "ttl", "type", "size"], (entry) => ["db", "ttl", "type", "value"].every((name) => entry.has(name))],
+  [consul, ["flags", "namespace", "partition"], (entry) => /^\d+$/u.test(entry.get("flags"))],
+  [cloudflare, ["expiration", "expiration_ttl", "base64", "metadata"], (entry) => entry.size > 2 && entry.get("value")?.startsWith('"')],
+];
+
+/** The members that items of other programs have beside a key and a value. */
+export const OTHER_MEMBERS = PROGRAMS.flatMap(([, names]) => names);
+
+/** `{entry, loses}`: another program's item as one of ours, and what it had that is not kept. Any other item stays as it is. */
+export function translated(entry) {
+  const fits = ([, names, isOfIt]) => entry.has("key") && isOfIt(entry) && [...entry.keys()].every((name) => ["key", "value", ...names].includes(name));
+  const { item, loses } = PROGRAMS.find(fits)?.[0](entry) ?? {};
+  return { entry: item ? new Map(item.filter(Boolean)) : entry, loses };
+}
+
+/** Whether an object is the answer of `etcdctl get -w json`. */
+export function isOfEtcd(answer) {
+  const header = answer.get("header")?.startsWith("{") && members(answer.get("header"));
+  const hasPart = answer.get("kvs")?.startsWith("[") || (header && (header.has("revision") || header.has("cluster_id")));
+  return Boolean(hasPart) && [...answer.keys()].every((name) => ["header", "kvs", "count", "more"].includes(name));
+}
+
+/** The JSON of each entry in such an answer. */
+export function entriesOfEtcd(answer) {
+  const all = elements(answer.get("kvs") ?? "[]");
+  const count = Number(parsed(answer, "count"));
+  if (count > all.length) throw new Error(`The file has ${all.length} of the ${count} entries of its etcd: export without --limit and --count-only.`);
+  if (all.length && !all.some((entry) => members(entry).has("value"))) throw new Error("The file has no values: export without --keys-only.");
+  return all;
+}
+
+/** One of them, as `translated` gives it. */
+export function fromEtcd(entry) {
+  const key = decoded(fromBase64(parsed(entry, "key") ?? ""));
+  if (key === null) throw new Error("the key is not UTF-8");
+  const loses = Number(parsed(entry, "lease")) !== 0 && "had a lease, which is not kept, since etcdctl does not tell when it ends";
+  return { entry: new Map([["key", quoted(key)], ["value", entry.get("value") ?? '""'], BASE64]), loses };
+}

@@ -1,0 +1,68 @@
+// The header of a table: where it is, its delimiter, and which kind of table its names make.
+//
+// "entries" has a key and a value in each row, "columns" is an export with a column for each member, and "rows" is any other table,
+// whose rows become documents once the column of the key is named.
+
+import { readRow } from "./csv.js";
+
+const DELIMITERS = [",", ";", "\t"];
+/** Titles may come before the header. */
+const LINES_MAX = 10;
+const CHARS_MAX = 1 << 20;
+
+/** The column of a name, as it is written or else in any case; -1 where there is none. */
+export const position = (names, wanted) =>
+  (names.includes(wanted) ? names.indexOf(wanted) : names.findIndex((name) => name.toLowerCase() === wanted.toLowerCase()));
+
+function attemptRow(text, from, dialect) {
+  try {
+    return readRow(text, from, dialect);
+  } catch {
+    return null;
+  }
+}
+
+/** For each of the first lines, its readings as a header: one for each delimiter that gives two names at least. */
+function* readings(whole, given) {
+  const text = whole.slice(0, CHARS_MAX);
+  const starts = [0, ...Array.from(text.matchAll(/\r\n?|\n/gu), ({ 0: end, index }) => index + end.length)].slice(0, LINES_MAX);
+  for (const [line, start] of starts.entries()) {
+    yield (given ? [given] : DELIMITERS).flatMap((delimiter) => {
+      const padded = attemptRow(text, start, { delimiter, isPadded: true });
+      const names = padded?.cells.map((name) => name.trim()) ?? [];
+      if (names.filter(Boolean).length < 2) return [];
+      const isPadded = !attemptRow(text, start, { delimiter })?.cells.every((cell, column) => cell === names[column]);
+      return [{ names, delimiter, isPadded, row: line + 1, end: padded.end }];
+    });
+  }
+}
+
+const widest = (headers, width) => headers.reduce((best, header) => (best && width(best) >= width(header) ? best : header), null);
+
+function kindOf(names, key) {
+  if ((key ?? "key") === "key" && position(names, "kv:guard") >= 0) return "columns";
+  return key !== undefined ? "rows" : position(names, "value") >= 0 && "entries";
+}
+
+/** `{names, delimiter, isPadded, row, end, kind, key}`, where `key` is the column of the key; null where no line has the names of a kind. */
+export function findHeader(text, { key, delimiter }) {
+  for (const line of readings(text, delimiter)) {
+    const headers = line.map((header) => ({ ...header, kind: kindOf(header.names, key), key: position(header.names, (key ?? "key").trim()) }));
+    const found = widest(headers.filter((header) => header.kind && header.key >= 0), ({ names }) => names.length);
+    if (found) return found;
+  }
+  return null;
+}
+
+const named = ({ names }) => names.filter(Boolean);
+
+/** The names of the first line that spans the next one, as a header does and a title does not; else those of the widest line. */
+export function likelyNames(text, { delimiter }) {
+  const lines = [...readings(text, delimiter)];
+  const spansNext = (header) => {
+    const next = lines.slice(header.row).flat().find((other) => other.delimiter === header.delimiter)?.names;
+    return next?.length === header.names.length && next.findLastIndex(Boolean) <= header.names.findLastIndex(Boolean);
+  };
+  const found = widest(lines.map((line) => line.filter(spansNext)).find((line) => line.length) ?? lines.flat(), (header) => named(header).length);
+  return found ? named(found) : [];
+}
