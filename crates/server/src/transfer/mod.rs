@@ -2,5 +2,7 @@
 
 pub(crate) mod compression;
 pub(crate) mod files;
+pub(crate) mod json;
 pub(crate) mod resume_file;
 pub(crate) mod retry;
+pub(crate) mod table;

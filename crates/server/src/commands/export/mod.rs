@@ -3,6 +3,9 @@
 //! While one page is written (`sink.rs`, on a thread of its own) the next one is on its way. A file comes into a part beside it
 //! (`part.rs`) with a note of how far it is (`state.rs`), so that an export that broke off can go on.
 
+mod columns;
+mod line;
+mod paging;
 mod part;
 mod sink;
 mod state;
@@ -13,27 +16,27 @@ use std::{
     io::{self, Write},
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, Instant},
 };
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
-use kvstore_client::{PageQuery, Pages, RawPage};
-use kvstore_types::{Key, limits::PAGE_ENTRIES_MAX};
+use kvstore_client::PageQuery;
+use kvstore_types::Key;
 use parking_lot::Mutex;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::spawn_blocking;
 
 use self::{
+    columns::Columns,
+    paging::{PassEnd, Transfer},
     part::{Begin, Part},
     sink::{Form, Sink, Target},
     state::{Plan, Reached},
+    table::Table,
 };
 use crate::{
-    client_args::server::{Server, check, explain, parse_key},
+    client_args::server::{Server, check, parse_key},
     error::{CliError, is_closed_pipe},
     exit::Exit,
-    limits::EXPORT_PAGE_BYTES,
-    shutdown::Signals,
     terminal::{
         amount::{Items, Total},
         output,
@@ -42,14 +45,9 @@ use crate::{
     transfer::{
         compression::Compression,
         retry::{Outage, RetryArgs},
+        table::DialectArgs,
     },
 };
-
-/// Entries of the first page, from which the size of the others is told.
-const FIRST_PAGE_ENTRIES: usize = 500;
-const TICK: Duration = Duration::from_millis(500);
-/// Between two notes of how far the part is.
-const KEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// Write keys and values as lines of JSON, as `import` takes them
 ///
@@ -76,6 +74,21 @@ pub(super) struct Export {
     /// How the file is written
     #[arg(long, value_name = "FORMAT", default_value = "ndjson")]
     format: Format,
+
+    /// Of a table: a column for each member of the documents. The range is read twice
+    #[arg(long)]
+    columns: bool,
+
+    #[command(flatten)]
+    dialect: DialectArgs,
+
+    /// Of a table: begin with a byte order mark, by which Excel knows UTF-8 [default: where the delimiter is a semicolon]
+    #[arg(long)]
+    bom: bool,
+
+    /// Write documents that have line breaks without them, for jq and people; otherwise they are base64, and come back byte for byte
+    #[arg(long, conflicts_with = "with_metadata")]
+    compact: bool,
 
     /// Keep version, revision and times too; `import --with-metadata` restores them into an empty store
     #[arg(long, conflicts_with = "format")]
@@ -108,12 +121,15 @@ pub(super) struct Export {
 enum Format {
     /// Lines of JSON
     Ndjson,
-    /// A table for spreadsheets. Cells that one would run as formulas begin with an apostrophe, which `import` takes away
+    /// A table for spreadsheets. Texts that one would run as formulas, or convert, get an apostrophe, which `import` takes away
     Csv,
 }
 
 impl Export {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        let has_table_option = self.columns || self.bom || self.dialect != DialectArgs::default();
+        ensure!(self.format == Format::Csv || !has_table_option, "--columns, --delimiter, --decimal and --bom need --format csv");
+        ensure!(self.format != Format::Csv || !self.compact, "--compact is for lines of JSON; a table shows documents as they are");
         let client = self.server.client()?;
         check(&client).await?;
         let Place { target, part, reached } = self.place(client.url())?;
@@ -123,36 +139,58 @@ impl Export {
         } else if self.resume {
             writeln!(io::stderr(), "no export to this file broke off: beginning at its start")?;
         }
-        let form = match self.format {
-            Format::Csv => Form::Rows,
-            Format::Ndjson if self.with_metadata => Form::Entries,
-            Format::Ndjson => Form::Values,
-        };
         let progress = Progress::start(self.shown(), Items::Entries, Total::Unknown, reached.amount());
         let reached = Arc::new(Mutex::new(reached));
-        let sink = Sink::new(target, self.compression(), form, Arc::clone(&reached));
-        let pages = client.pages(&PageQuery {
-            start: self.start.clone(),
-            end: self.end.clone(),
-            after,
-            prefix: self.prefix.clone(),
-            page_entries_max: Some(FIRST_PAGE_ENTRIES),
-            ..PageQuery::default()
-        });
+        let query = PageQuery { start: self.start.clone(), end: self.end.clone(), after, prefix: self.prefix.clone(), ..PageQuery::default() };
         let outage = Outage::new(self.patience, progress.teller());
         let part = part.map(Arc::new);
-        let watch = Watch { progress, reached, part: part.clone(), keeping: None, kept_at: Instant::now() };
-        let mut transfer = Transfer { pages, outage, watch };
-        let ended = transfer.run(sink).await;
-        let reached = transfer.watch.end().await;
-        self.conclude(ended, &reached, part.as_deref())
+        let mut transfer = Transfer::new(client, query, outage, progress, Arc::clone(&reached), part.clone());
+        let ended = self.write(&mut transfer, target, reached).await;
+        self.conclude(ended, &transfer.end().await, part.as_deref())
     }
 
-    fn conclude(&self, ended: anyhow::Result<bool>, reached: &Reached, part: Option<&Part>) -> anyhow::Result<Exit> {
+    async fn write(&self, transfer: &mut Transfer, target: Target, reached: Arc<Mutex<Reached>>) -> anyhow::Result<PassEnd> {
+        if self.columns && reached.lock().columns.is_none() {
+            let (columns, PassEnd::Complete) = transfer.pass(Columns::default(), Columns::survey).await? else {
+                return Ok(PassEnd::Interrupted);
+            };
+            reached.lock().columns = Some(columns.names().to_vec());
+        }
+        let form = self.form(reached.lock().columns.clone());
+        let (sink, end) = transfer.pass(Sink::new(target, self.compression(), form, reached), Sink::write).await?;
+        spawn_blocking(move || sink.finish()).await.context("the thread that writes ended")??;
+        Ok(end)
+    }
+
+    fn form(&self, columns: Option<Vec<String>>) -> Form {
+        let delimiter = self.dialect.delimiter.unwrap_or(b',');
+        match self.format {
+            Format::Csv => Form::Rows(Table {
+                delimiter,
+                decimal: self.dialect.decimal(delimiter),
+                has_mark: self.bom || delimiter == b';',
+                columns: columns.map(Columns::of),
+            }),
+            Format::Ndjson if self.with_metadata => Form::Entries,
+            Format::Ndjson if self.compact => Form::CompactValues,
+            Format::Ndjson => Form::Values,
+        }
+    }
+
+    /// The options that an export which goes on must have too.
+    fn layout(&self) -> String {
+        let flags = [(self.columns, " --columns"), (self.bom, " --bom"), (self.compact, " --compact")];
+        let mut layout: String = flags.into_iter().filter_map(|(is_given, flag)| is_given.then_some(flag)).collect();
+        layout.extend(self.dialect.delimiter.map(|sign| format!(" --delimiter {:?}", char::from(sign))));
+        layout.extend(self.dialect.decimal.map(|decimal| format!(" --decimal {}", decimal.sign())));
+        layout
+    }
+
+    fn conclude(&self, ended: anyhow::Result<PassEnd>, reached: &Reached, part: Option<&Part>) -> anyhow::Result<Exit> {
         let broke_off = || stopped(reached, part);
-        let interrupted = ended
+        let end = ended
             .map_err(|error| if is_closed_pipe(&error) { error } else { CliError::again(&error, format!("{error:#}; {}", broke_off())) })?;
-        if interrupted {
+        if end == PassEnd::Interrupted {
             writeln!(io::stderr(), "interrupted; {}", broke_off())?;
             return Ok(Exit::Killed);
         }
@@ -212,6 +250,7 @@ impl Export {
             with_metadata: self.with_metadata,
             compression: self.compression().as_str().to_owned(),
             is_table: self.format == Format::Csv,
+            layout: self.layout(),
         };
         let (part, target, reached) = Part::begin(file, begin, plan)?;
         Ok(Place { target: Target::File(target), part: Some(part), reached })
@@ -243,103 +282,4 @@ fn stopped(reached: &Reached, part: Option<&Part>) -> String {
         output::entries(reached.entries),
         part.path().display()
     )
-}
-
-struct Transfer {
-    pages: Pages,
-    outage: Outage,
-    watch: Watch,
-}
-
-impl Transfer {
-    /// Moves every page. `true` if a signal ended it; what was written then is whole. Nothing is being written any more when it ends.
-    async fn run(&mut self, sink: Sink) -> anyhow::Result<bool> {
-        let mut signals = Signals::register().context("signals can't be caught")?;
-        let mut ticks = tokio::time::interval(TICK);
-        let mut writing = spawn_blocking(move || Ok(sink));
-        let mut limit = FIRST_PAGE_ENTRIES;
-        let mut interrupted = false;
-        loop {
-            let page = {
-                let next = next_page(&mut self.pages, &self.outage);
-                tokio::pin!(next);
-                loop {
-                    tokio::select! {
-                        page = &mut next => break page,
-                        _ = signals.next() => {
-                            interrupted = true;
-                            break Ok(None);
-                        }
-                        _ = ticks.tick() => if let Err(error) = self.watch.tick().await { break Err(error) },
-                    }
-                }
-            };
-            let sink: Sink = writing.await.context("the thread that writes ended")??;
-            let Some(page) = page? else {
-                spawn_blocking(move || sink.finish()).await.context("the thread that writes ended")??;
-                return Ok(interrupted);
-            };
-            limit = (limit.saturating_mul(EXPORT_PAGE_BYTES) / page.bytes().max(1)).clamp(1, PAGE_ENTRIES_MAX);
-            self.pages.limit(limit);
-            writing = spawn_blocking(move || sink.write(&page));
-        }
-    }
-}
-
-/// Shows how far an export is, and keeps a note of it.
-struct Watch {
-    progress: Progress,
-    reached: Arc<Mutex<Reached>>,
-    part: Option<Arc<Part>>,
-    /// A note on its way to the disk, which is not waited for.
-    keeping: Option<JoinHandle<anyhow::Result<()>>>,
-    kept_at: Instant,
-}
-
-impl Watch {
-    async fn tick(&mut self) -> anyhow::Result<()> {
-        let reached = self.reached.lock().clone();
-        self.progress.at(reached.amount());
-        let Some(part) = self.part.clone().filter(|_| self.kept_at.elapsed() >= KEEP_EVERY) else { return Ok(()) };
-        if self.keeping.as_ref().is_some_and(|keeping| !keeping.is_finished()) {
-            return Ok(());
-        }
-        self.settle().await?;
-        self.kept_at = Instant::now();
-        self.keeping = Some(spawn_blocking(move || part.keep(&reached)));
-        Ok(())
-    }
-
-    /// Waits until no note is on its way.
-    async fn settle(&mut self) -> anyhow::Result<()> {
-        let Some(keeping) = self.keeping.take() else { return Ok(()) };
-        keeping.await.context("the thread that keeps the state ended")?
-    }
-
-    /// Gives how far it came.
-    async fn end(&mut self) -> Reached {
-        // A note that failed is made again.
-        let _ = self.settle().await;
-        let reached: Reached = self.reached.lock().clone();
-        self.progress.end(reached.amount());
-        reached
-    }
-}
-
-/// The next page, waited for while the server is away.
-async fn next_page(pages: &mut Pages, outage: &Outage) -> anyhow::Result<Option<RawPage>> {
-    let mut attempt = 1;
-    loop {
-        match pages.next_raw().await {
-            Ok(page) => {
-                outage.is_over();
-                return Ok(page);
-            }
-            Err(error) => match outage.wait(&error, attempt) {
-                Some(wait) => tokio::time::sleep(wait).await,
-                None => return Err(explain(error)),
-            },
-        }
-        attempt += 1;
-    }
 }

@@ -14,7 +14,7 @@ use kvstore_client::{ClientError, PageEntry, PageValue, RawPage};
 use kvstore_types::Key;
 use parking_lot::Mutex;
 
-use super::{state::Reached, table};
+use super::{line::write_compact, state::Reached, table::Table};
 use crate::{
     client_args::server::explain,
     terminal::{escape::escape_json, output::to_terminal},
@@ -22,14 +22,15 @@ use crate::{
 };
 
 /// What a line holds of an entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     /// What another store needs to have the same value under the same key.
     Values,
+    /// The same, with documents that have line breaks on one line, and not as base64.
+    CompactValues,
     /// All of it.
     Entries,
     /// The same as the first, as rows of CSV.
-    Rows,
+    Rows(Table),
 }
 
 /// Where the lines go.
@@ -58,7 +59,7 @@ const PACKED_PIECE_BYTES: usize = 1 << 20;
 pub(super) struct Sink {
     target: Target,
     compression: Compression,
-    form: Form,
+    form: Arc<Form>,
     reached: Arc<Mutex<Reached>>,
     /// The lines go to a terminal, which nothing stored may steer.
     is_shown: bool,
@@ -68,15 +69,21 @@ pub(super) struct Sink {
 }
 
 impl Sink {
-    /// `reached` is how far the target is already, and is brought on with each piece.
+    /// Appends at `reached`, and advances it after each piece.
     pub(super) fn new(target: Target, compression: Compression, form: Form, reached: Arc<Mutex<Reached>>) -> Self {
         let is_shown = matches!(target, Target::Stdout(_)) && to_terminal();
-        Self { target, compression, form, is_shown, reached, lines: Vec::new(), count: 0 }
+        let mut lines = Vec::new();
+        if let Form::Rows(table) = &form
+            && reached.lock().file_bytes == 0
+        {
+            table.write_header(&mut lines);
+        }
+        Self { target, compression, form: Arc::new(form), is_shown, reached, lines, count: 0 }
     }
 
     /// Writes a page's entries.
     pub(super) fn write(mut self, page: &RawPage) -> anyhow::Result<Self> {
-        match self.form {
+        match &*Arc::clone(&self.form) {
             Form::Entries => {
                 let entries = page.entries().map_err(explain)?;
                 self.take(
@@ -99,20 +106,21 @@ impl Sink {
                     PageValue::key,
                 )?;
             }
-            Form::Rows => {
-                if self.reached.lock().file_bytes == 0 && self.lines.is_empty() {
-                    table::write_header(&mut self.lines);
-                }
-                let (values, mut line) = (page.values().map_err(explain)?, Vec::new());
-                let write = |value: &PageValue<'_>, lines: &mut Vec<u8>| {
-                    line.clear();
-                    value.write(&mut line);
-                    Ok(table::write_row(&line, lines)?)
-                };
-                self.take(values.iter(), write, PageValue::key)?;
-            }
+            Form::CompactValues => self.take_converted(page, write_compact)?,
+            Form::Rows(table) => self.take_converted(page, |line, out| table.write_row(line, out))?,
         }
         Ok(self)
+    }
+
+    /// Writes what `convert` makes of each entry's line.
+    fn take_converted(&mut self, page: &RawPage, convert: impl Fn(&[u8], &mut Vec<u8>) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let (values, mut line) = (page.values().map_err(explain)?, Vec::new());
+        let write = |value: &PageValue<'_>, lines: &mut Vec<u8>| {
+            line.clear();
+            value.write(&mut line);
+            convert(&line, lines)
+        };
+        self.take(values.iter(), write, PageValue::key)
     }
 
     fn take<T>(
@@ -125,22 +133,22 @@ impl Sink {
         let mut last = None;
         for item in items {
             write(&item, &mut self.lines)?;
-            if self.form != Form::Rows {
+            if !matches!(*self.form, Form::Rows(_)) {
                 self.lines.push(b'\n');
             }
             self.count += 1;
             last = if self.lines.len() < piece_bytes {
                 Some(item)
             } else {
-                self.write_piece(&key(&item).map_err(explain)?)?;
+                self.write_piece(Some(&key(&item).map_err(explain)?))?;
                 None
             };
         }
-        last.map_or(Ok(()), |item| self.write_piece(&key(&item).map_err(explain)?))
+        last.map_or(Ok(()), |item| self.write_piece(Some(&key(&item).map_err(explain)?)))
     }
 
-    /// Writes the lines that there are. The last one has this key.
-    fn write_piece(&mut self, last_key: &Key) -> anyhow::Result<()> {
+    /// Writes the lines that there are. The last one has this key, unless it is a header.
+    fn write_piece(&mut self, last_key: Option<&Key>) -> anyhow::Result<()> {
         let written = match self.compression {
             Compression::None if self.is_shown => {
                 let shown = escape_json(&String::from_utf8_lossy(&self.lines));
@@ -154,7 +162,7 @@ impl Sink {
         reached.entries += self.count;
         reached.bytes += self.lines.len() as u64;
         reached.file_bytes += file_bytes;
-        reached.last_key = Some(last_key.as_str().to_owned());
+        reached.last_key = last_key.map(|key| key.as_str().to_owned());
         self.lines.clear();
         self.count = 0;
         Ok(())
@@ -162,6 +170,9 @@ impl Sink {
 
     /// Brings everything to the disk.
     pub(super) fn finish(mut self) -> anyhow::Result<()> {
+        if !self.lines.is_empty() {
+            self.write_piece(None)?;
+        }
         if self.reached.lock().file_bytes == 0 && self.compression != Compression::None {
             // An empty file would be no compressed file.
             let empty = self.compression.pack(b"").and_then(|packed| self.target.write_all(&packed).map(|()| packed.len()));

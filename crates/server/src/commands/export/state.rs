@@ -30,6 +30,9 @@ pub(super) struct Plan {
     pub(super) compression: String,
     #[serde(default)]
     pub(super) is_table: bool,
+    /// The options that change how lines or rows are written, as they are typed.
+    #[serde(default)]
+    pub(super) layout: String,
 }
 
 /// How far the file is: so much of it is whole.
@@ -42,6 +45,9 @@ pub(super) struct Reached {
     pub(super) file_bytes: u64,
     /// The key of the last line.
     pub(super) last_key: Option<String>,
+    /// The members in the header, of a table with a column for each.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) columns: Option<Vec<String>>,
 }
 
 impl Reached {
@@ -99,6 +105,10 @@ impl std::fmt::Display for Plan {
         if self.with_metadata {
             f.write_str(" --with-metadata")?;
         }
+        if self.is_table {
+            f.write_str(" --format csv")?;
+        }
+        f.write_str(&self.layout)?;
         if self.compression == "none" { Ok(()) } else { write!(f, ", with {}", self.compression) }
     }
 }

@@ -3,6 +3,7 @@
 use crate::text_encoding::without_mark;
 
 /// How many bytes belong to an item, and what follows them.
+#[derive(Clone, Copy)]
 pub(super) enum Found {
     /// The item goes on.
     Part(usize),
@@ -50,7 +51,7 @@ impl Items {
                     }
                 }
                 _ if self.depth > 0 => {}
-                b']' | b',' | b' ' | b'\t' | b'\r' | b'\n' if self.in_word => return self.item(at),
+                b']' | b'}' | b',' | b' ' | b'\t' | b'\r' | b'\n' if self.in_word => return self.item(at),
                 b']' => return Found::End(at + 1),
                 b',' | b' ' | b'\t' | b'\r' | b'\n' => {}
                 _ => self.in_word = true,

@@ -2,7 +2,7 @@
 //!
 //! Where a batch ends depends on nothing but the input: when an import is repeated from the end of a batch, the same batches follow.
 
-use foldhash::{HashMap, HashMapExt};
+use foldhash::{HashMap, HashMapExt, HashSet};
 use kvstore_client::EncodedItems;
 use kvstore_types::Key;
 use tokio::sync::mpsc::Sender;
@@ -12,7 +12,7 @@ use super::{
     losses::Losses,
     state::{Stretch, Totals},
 };
-use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
+use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, IMPORT_KEYS_COMPARED_MAX};
 
 /// Items that are sent together.
 #[derive(Debug)]
@@ -63,6 +63,10 @@ pub(super) struct Ended;
 pub(super) struct Batcher {
     to: Sender<Message>,
     unit: &'static str,
+    /// Rows before the first one that is taken: titles and the header.
+    rows_before: u64,
+    /// Hashes of the keys so far, where a key that comes again is reported.
+    earlier_keys: Option<HashSet<u64>>,
     on_fault: OnFault,
     /// Of two items with one key in a batch: the later one wins, or is a fault.
     duplicates_win: bool,
@@ -149,6 +153,8 @@ impl Batcher {
         Self {
             to,
             unit: "line",
+            rows_before: 0,
+            earlier_keys: None,
             on_fault,
             duplicates_win,
             finds_documents: false,
@@ -174,6 +180,16 @@ impl Batcher {
     /// The input consists of items, not of lines.
     pub(super) const fn counts_items(&mut self) {
         self.unit = "item";
+    }
+
+    /// The input consists of rows, which are numbered as a spreadsheet shows them.
+    pub(super) const fn counts_rows(&mut self, rows_before: u64) {
+        (self.unit, self.rows_before) = ("row", rows_before);
+    }
+
+    /// A key that comes again is reported: the column of the key may be the wrong one.
+    pub(super) fn report_repeated_keys(&mut self) {
+        self.earlier_keys = Some(HashSet::default());
     }
 
     pub(super) const fn unit(&self) -> &'static str {
@@ -210,7 +226,7 @@ impl Batcher {
 
     /// The number of the next line.
     pub(super) const fn next_line(&self) -> u64 {
-        self.totals.lines + 1
+        self.rows_before + self.totals.lines + 1
     }
 
     /// Takes the next line.
@@ -248,6 +264,11 @@ impl Batcher {
                 if let Some(kind) = given.loses {
                     self.losses.add(kind, &key);
                 }
+                if let Some(keys) = &mut self.earlier_keys
+                    && if keys.len() < IMPORT_KEYS_COMPARED_MAX { !keys.insert(hash(&key)) } else { keys.contains(&hash(&key)) }
+                {
+                    self.losses.add("replaced an earlier row with the same key", &key);
+                }
                 let at = self.pending.items.len();
                 self.pending.note(key, Some(at));
                 let document = if self.finds_documents { document_of(json) } else { None };
@@ -256,7 +277,7 @@ impl Batcher {
                 self.totals.entries += 1;
             }
         }
-        self.totals.lines = line;
+        self.totals.lines += 1;
         self.pass(given.raw);
         Ok(())
     }

@@ -2,8 +2,8 @@
 
 use std::{
     fs::File,
-    io::{self, BufRead, BufReader, Read, Seek, SeekFrom},
-    path::Path,
+    io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write},
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -11,17 +11,23 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use tempfile::SpooledTempFile;
 
 use crate::{
+    limits::IMPORT_SPOOL_BYTES_MAX,
     text_encoding::{Utf8Reader, utf_16},
     transfer::{compression::Compression, files::cant_read},
 };
 
 const BUFFER_BYTES: usize = 256 << 10;
+/// What is kept in memory of a pipe that is looked ahead in; more goes to a temporary file.
+const SPOOL_MEMORY_BYTES: usize = 4 << 20;
 
 /// What is read, as UTF-8.
 pub(super) struct Input {
     reader: Reader,
+    /// Of a regular file, which can be opened once more.
+    path: Option<PathBuf>,
     /// Bytes of the file as it lies there, if that is known.
     pub(super) bytes: Option<u64>,
     /// How many of those were read.
@@ -40,12 +46,13 @@ impl Input {
         if path.as_os_str() == "-" {
             let mut stdin = BufReader::with_capacity(BUFFER_BYTES, Counted { inner: io::stdin(), read: Arc::clone(&read) });
             let compression = Compression::of_bytes(stdin.fill_buf().context("can't read stdin")?);
-            return Ok(Self { reader: Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(stdin))?))), bytes: None, read });
+            let reader = Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(stdin))?)));
+            return Ok(Self { reader, path: None, bytes: None, read });
         }
         let named = || cant_read(path);
         let file = File::open(path).with_context(named)?;
         let metadata = file.metadata().with_context(named)?;
-        ensure!(!metadata.is_dir(), "{} is a directory; name a file of JSON", path.display());
+        ensure!(!metadata.is_dir(), "{} is a directory; name a file", path.display());
         let bytes = metadata.is_file().then_some(metadata.len());
         let mut file = BufReader::with_capacity(BUFFER_BYTES, Counted { inner: file, read: Arc::clone(&read) });
         // A file that is compressed under another name is found by its first bytes.
@@ -57,7 +64,24 @@ impl Input {
             Compression::None if bytes.is_some() && utf_16(file.fill_buf().with_context(named)?).is_none() => Reader::File(file),
             compression => Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(file))?))),
         };
-        Ok(Self { reader, bytes, read })
+        Ok(Self { reader, path: bytes.map(|_| path.to_owned()), bytes, read })
+    }
+
+    /// Reads as far as `look` wants, before anything else was read. Afterwards the input is at its beginning again.
+    pub(super) fn look_ahead<T>(&mut self, look: impl FnOnce(&mut dyn BufRead) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        if let Some(path) = &self.path {
+            return look(Self::open(path)?.reader());
+        }
+        let mut spool = SpooledTempFile::new(SPOOL_MEMORY_BYTES);
+        let tee = Tee { inner: self.reader(), spool: &mut spool, bytes: 0 };
+        let found = look(&mut BufReader::with_capacity(BUFFER_BYTES, tee))?;
+        spool.rewind()?;
+        let rest: Box<dyn BufRead + Send> = match std::mem::replace(&mut self.reader, Reader::Stream(Box::new(io::empty()))) {
+            Reader::File(file) => Box::new(file),
+            Reader::Stream(stream) => stream,
+        };
+        self.reader = Reader::Stream(Box::new(BufReader::with_capacity(BUFFER_BYTES, spool).chain(rest)));
+        Ok(found)
     }
 
     pub(super) fn reader(&mut self) -> &mut (dyn BufRead + Send) {
@@ -80,6 +104,26 @@ impl Input {
         let mut hasher = blake3::Hasher::new();
         let read = io::copy(&mut self.reader().take(bytes), &mut hasher)?;
         Ok((hasher.finalize(), read == bytes))
+    }
+}
+
+/// Keeps a copy of what is read.
+struct Tee<'a> {
+    inner: &'a mut dyn BufRead,
+    spool: &'a mut SpooledTempFile,
+    bytes: u64,
+}
+
+impl Read for Tee<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let read = self.inner.read(out)?;
+        self.bytes += read as u64;
+        if self.bytes > IMPORT_SPOOL_BYTES_MAX {
+            return Err(io::Error::other(format!("its first object is longer than {IMPORT_SPOOL_BYTES_MAX} bytes; import it from a file")));
+        }
+        let kept = self.spool.write_all(out.get(..read).unwrap_or_default());
+        kept.map_err(|error| io::Error::other(format!("a temporary file can't hold it ({error}); import it from a file, or set TMPDIR")))?;
+        Ok(read)
     }
 }
 

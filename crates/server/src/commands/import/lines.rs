@@ -10,7 +10,7 @@ use super::{
     other_items::{Refused, Translated, translate},
     parts::{Got, Parts},
 };
-use crate::limits::IMPORT_LINE_BYTES_MAX;
+use crate::{limits::IMPORT_LINE_BYTES_MAX, transfer::json::Members};
 
 /// Gives every line or item to the batcher.
 ///
@@ -69,11 +69,19 @@ pub(super) fn becomes<'a>(line: &[u8], lines: Lines, json: &'a mut Vec<u8>) -> (
                 }
                 Err(error) => (Becomes::Fault(error.to_string()), None),
             },
+            Err(Refused::Unknown) if is_row(text) => {
+                (Becomes::Fault(format!("{error}; to make a document of each row, name the member with the key, as in --key id")), None)
+            }
             Err(Refused::Unknown) => (Becomes::Fault(error.to_string()), None),
             Err(Refused::Foreign(reason)) => (Becomes::Foreign(reason), None),
             Err(Refused::Fault(reason)) => (Becomes::Fault(reason), None),
         },
     }
+}
+
+/// An object with neither a key nor a value.
+fn is_row(text: &[u8]) -> bool {
+    str::from_utf8(text).ok().and_then(Members::of).is_some_and(|members| members.get("key").or(members.get("value")).is_none())
 }
 
 fn too_long() -> String {

@@ -10,15 +10,18 @@ mod dry_run;
 mod foreign;
 mod input;
 mod item;
+mod json_reader;
 mod lines;
 mod losses;
-mod map;
+mod objects;
 mod other_items;
+mod outline;
 mod parts;
 mod pump;
 mod recognise;
 mod redis;
 mod redis_connection;
+mod row_args;
 mod send;
 mod shown_key;
 mod state;
@@ -41,10 +44,11 @@ use tokio::sync::mpsc;
 
 use self::{
     batcher::{Batcher, Message, OnFault},
-    foreign::Format,
     input::Input,
+    json_reader::{JsonError, JsonReader},
     pump::{Ending, Pump},
-    recognise::format_of,
+    recognise::{Form, Format, form_of},
+    row_args::RowArgs,
     state::{ImportState, Totals},
 };
 use crate::{
@@ -66,6 +70,7 @@ use crate::{
 ///
 /// Each line is an object with "key" and "value", and may have "encoding": "base64", and "ttl" in seconds or "expires_at". Of two
 /// lines with the same key, the later one wins. What is compressed with gzip or zstd is decompressed, by its name or its first bytes.
+/// A table has the columns key and value; of any other, --key makes a document of each row.
 /// Each entry that can't be stored is shown and counted, and ends in exit code 2, unless --skip-invalid is given.
 #[derive(Debug, Args)]
 pub(super) struct Import {
@@ -73,9 +78,12 @@ pub(super) struct Import {
     #[arg(required_unless_present = "from_redis")]
     file: Option<PathBuf>,
 
-    /// How the file is written [default: as its beginning says]
+    /// How the file is written [default: recognised by its content]
     #[arg(long, value_name = "FORMAT")]
     format: Option<Format>,
+
+    #[command(flatten)]
+    rows: RowArgs,
 
     /// Store text that is a JSON document as JSON
     #[arg(long = "json")]
@@ -124,13 +132,13 @@ impl Import {
         let mut source = self.source()?;
         ensure!(
             source.is_resumable() || !(self.resume || self.state.is_some() || self.with_metadata),
-            "what another store exported is imported from its beginning, and has no metadata of ours: leave out --resume, --state and --with-metadata; importing again is safe"
+            "only lines and arrays of items have metadata, and can be imported from the middle: leave out --resume, --state and --with-metadata; importing again is safe"
         );
         let (read, total) = (source.read(), source.total());
         let (to, from) = mpsc::channel(2);
         if self.dry_run {
             let batcher = self.batcher(to, OnFault::Skip, &read);
-            source.start(self.with_metadata, batcher)?;
+            source.start(self.with_metadata, self.rows.clone(), batcher)?;
             return dry_run::run(from, self.progress, total, &self.answer).await;
         }
         let client = self.server.client()?;
@@ -160,7 +168,7 @@ impl Import {
         batcher.resume(state.offset(), state.read());
         let outage = Outage::new(self.patience, progress.teller());
         let mut pump = Pump::new(client, outage, on_fault, state, file.clone(), progress);
-        source.start(self.with_metadata, batcher)?;
+        source.start(self.with_metadata, self.rows.clone(), batcher)?;
         let ending = pump.run(from).await;
         if let Some(file) = file.take_if(|_| !resumed && pump.has_sent_nothing()) {
             file.remove();
@@ -196,12 +204,8 @@ impl Import {
             }
             (None, Some(file)) => {
                 let mut input = Input::open(file)?;
-                let unreadable = |error| anyhow!("the input can't be read: {error}; nothing is stored; importing again is safe");
-                let format = match self.format {
-                    Some(format) => format,
-                    None => format_of(input.reader().fill_buf().map_err(unreadable)?),
-                };
-                Ok(Source::Input(input, format))
+                let form = form_of(&mut input, file, self.format, &self.rows).map_err(|error| anyhow!("{error:#}; nothing is stored; importing again is safe"))?;
+                Ok(Source::Input(Box::new(input), form))
             }
             (None, None) => Err(anyhow!("name a file, `-` for stdin, or --from-redis URL")),
         }
@@ -285,14 +289,14 @@ fn reading(read: &Arc<AtomicU64>) -> Box<dyn Fn() -> u64 + Send> {
 
 /// Where entries come from.
 enum Source {
-    Input(Input, Format),
+    Input(Box<Input>, Form),
     Redis(Box<redis::Source>),
 }
 
 impl Source {
     /// Whether an import of it can go on where it broke off.
     const fn is_resumable(&self) -> bool {
-        matches!(self, Self::Input(_, Format::Ndjson))
+        matches!(self, Self::Input(_, Form::Lines))
     }
 
     /// How much there is, where that is known.
@@ -311,7 +315,7 @@ impl Source {
     }
 
     /// Reads on a thread of its own. It is not waited for: it may hang on a pipe that gives nothing.
-    fn start(mut self, with_metadata: bool, mut batcher: Batcher) -> anyhow::Result<()> {
+    fn start(mut self, with_metadata: bool, rows: RowArgs, mut batcher: Batcher) -> anyhow::Result<()> {
         if !self.is_resumable() {
             batcher.counts_items();
         }
@@ -319,11 +323,7 @@ impl Source {
         let lines = move || if with_metadata { Lines::Entries } else { Lines::Puts(clock.now()) };
         let read = move || {
             let result = match &mut self {
-                Self::Input(input, Format::Ndjson) => lines::read(input, &lines, &mut batcher),
-                Self::Input(input, Format::Etcd) => foreign::read_etcd(input.reader(), &mut batcher),
-                Self::Input(input, Format::Consul) => foreign::read_consul(input.reader(), &mut batcher),
-                Self::Input(input, Format::Map) => map::read(input.reader(), &lines, &mut batcher),
-                Self::Input(input, Format::Csv) => table::read(input.reader(), &lines, &mut batcher),
+                Self::Input(input, form) => read_input(input, form, &rows, &lines, &mut batcher),
                 Self::Redis(redis) => redis.read(&mut batcher),
             };
             batcher.end(result);
@@ -331,4 +331,21 @@ impl Source {
         std::thread::Builder::new().name("reader".into()).spawn(read).context("a thread can't be started")?;
         Ok(())
     }
+}
+
+fn read_input(input: &mut Input, form: &Form, rows: &RowArgs, lines: impl Fn() -> Lines, batcher: &mut Batcher) -> anyhow::Result<()> {
+    let result = match form {
+        Form::Lines => return lines::read(input, lines, batcher),
+        Form::Table(header) => return table::read(input.reader(), header, rows, lines, batcher),
+        Form::IndentedItems => objects::read_indented(&mut JsonReader::new(input.reader())?, lines, batcher),
+        Form::Rows(source) => objects::read_rows(&mut JsonReader::new(input.reader())?, source, lines, batcher),
+        Form::Map => objects::read_map(&mut JsonReader::new(input.reader())?, lines, batcher),
+        Form::Etcd => foreign::read_etcd(&mut JsonReader::new(input.reader())?, batcher),
+        Form::Consul => foreign::read_consul(&mut JsonReader::new(input.reader())?, batcher),
+    };
+    if result.as_ref().is_err_and(anyhow::Error::is::<JsonError>) {
+        // What came before is whole, and is stored.
+        batcher.flush()?;
+    }
+    result
 }

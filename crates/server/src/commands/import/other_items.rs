@@ -7,7 +7,7 @@ use base64::{
     engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD},
 };
 use kvstore_types::limits::JSON_DEPTH_MAX;
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value, json, value::RawValue};
 
 /// What an item comes to.
@@ -40,7 +40,8 @@ impl<'a> Item<'a> {
     fn parse(text: &'a str) -> Option<Self> {
         let deno = || serde_json::from_str(text).map(Self::Deno).ok();
         let redis_dump = || serde_json::from_str(text).map(Self::RedisDump).ok();
-        let consul = || serde_json::from_str(text).map(Self::Consul).ok();
+        let is_consul = |entry: &Consul| entry.flags.is_some() && entry.others.is_empty();
+        let consul = || serde_json::from_str(text).ok().filter(is_consul).map(Self::Consul);
         let cloudflare = || serde_json::from_str(text).map(Self::Cloudflare).ok();
         deno().or_else(redis_dump).or_else(consul).or_else(cloudflare)
     }
@@ -60,12 +61,26 @@ struct Cloudflare<'a> {
     metadata: Option<&'a RawValue>,
 }
 
+/// An entry of `consul kv export`.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Consul {
-    key: String,
-    flags: u64,
-    value: Option<String>,
+#[serde(expecting = "an entry with a key and a value")]
+pub(super) struct Consul {
+    pub(super) key: String,
+    /// In base64.
+    pub(super) value: Option<String>,
+    flags: Option<u64>,
+    namespace: Option<String>,
+    partition: Option<String>,
+    #[serde(flatten)]
+    others: BTreeMap<String, IgnoredAny>,
+}
+
+impl Consul {
+    /// What it has that is not kept.
+    pub(super) fn loses(&self) -> Option<&'static str> {
+        let is_elsewhere = [&self.namespace, &self.partition].into_iter().flatten().any(|name| !matches!(name.as_str(), "" | "default"));
+        is_elsewhere.then_some(KEYS_MEET).or_else(|| self.flags.is_some_and(|flags| flags != 0).then_some("had flags, which are not kept"))
+    }
 }
 
 #[derive(Deserialize)]
@@ -122,9 +137,9 @@ pub(super) fn translate(text: &str) -> Result<Translated, Refused> {
             let loses = metadata.is_some_and(|metadata| metadata.get() != "null").then_some("had metadata, which is not kept");
             Ok(Translated { item: Value::Object(item).to_string(), loses })
         }
-        Item::Consul(Consul { key, flags, value }) => {
-            let item = json!({ "key": key, "value": value.unwrap_or_default(), "encoding": "base64" });
-            Ok(Translated { item: item.to_string(), loses: (flags != 0).then_some("had flags, which are not kept") })
+        Item::Consul(entry) => {
+            let item = json!({ "key": entry.key, "value": entry.value.as_deref().unwrap_or_default(), "encoding": "base64" });
+            Ok(Translated { item: item.to_string(), loses: entry.loses() })
         }
         Item::RedisDump(RedisDump { db, key, ttl, r#type, value, .. }) => {
             if r#type != "string" {

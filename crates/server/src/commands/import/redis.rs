@@ -66,6 +66,11 @@ impl Source {
 
     /// Gives every string to the batcher.
     pub(super) fn read(&mut self, batcher: &mut Batcher) -> anyhow::Result<()> {
+        // A user who may not ask for it can import as well.
+        let info: String = self.runtime.block_on(cmd("INFO").query_async(&mut self.connection)).unwrap_or_default();
+        if self.has_other_masters(&info) {
+            batcher.miss(1, "this is one node of a cluster, and has a part of its keys: import from each of the masters".to_owned())?;
+        }
         let mut others: BTreeMap<String, u64> = BTreeMap::new();
         let mut cursor = 0;
         let mut json = Vec::new();
@@ -99,8 +104,8 @@ impl Source {
             }
             cursor = next;
         }
-        for told in self.elsewhere() {
-            batcher.note(told)?;
+        if let Some(note) = self.other_databases(&info) {
+            batcher.note(note)?;
         }
         for (kind, count) in others {
             batcher.note(format!("{} of type {kind} not imported: only strings are", output::counted(count, "key", "keys")))?;
@@ -148,24 +153,21 @@ impl Source {
         Ok((texts.collect(), others))
     }
 
-    /// Where keys may be that SCAN does not give: in other databases, and on other nodes.
-    fn elsewhere(&mut self) -> Vec<String> {
-        // A user who may not ask for it can import as well.
-        let info: String = self.runtime.block_on(cmd("INFO").query_async(&mut self.connection)).unwrap_or_default();
-        let mut told = Vec::new();
-        if info.lines().any(|line| line.trim() == "redis_mode:cluster") {
-            told.push("this Redis is a node of a cluster: import from each of its masters".to_owned());
+    /// Whether it is a node of a cluster with several masters. Redis and Valkey name their mode differently, and this alike.
+    fn has_other_masters(&mut self, info: &str) -> bool {
+        let has = |info: &str, fact: &str| info.lines().any(|line| line.trim() == fact);
+        has(info, "cluster_enabled:1") && {
+            let cluster = self.runtime.block_on(cmd("CLUSTER").arg("INFO").query_async::<String>(&mut self.connection));
+            !has(&cluster.unwrap_or_default(), "cluster_size:1")
         }
+    }
+
+    /// Names the other databases that have keys.
+    fn other_databases(&self, info: &str) -> Option<String> {
         let with_keys = info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys=")?.0.parse::<i64>().ok());
         let others: Vec<_> = with_keys.filter(|database| *database != self.database).map(|database| database.to_string()).collect();
-        if !others.is_empty() {
-            let one = self.database;
-            told.push(format!(
-                "only database {one} was imported; there are keys in {} too: name one at the end of the URL",
-                others.join(", ")
-            ));
-        }
-        told
+        let (one, listed) = (self.database, others.join(", "));
+        (!others.is_empty()).then(|| format!("only database {one} was imported; there are keys in {listed} too: name one at the end of the URL"))
     }
 
     fn fetch(&mut self, texts: Vec<Text>) -> anyhow::Result<Vec<(Text, Option<Vec<u8>>)>> {

@@ -1,0 +1,34 @@
+//! The options that make documents of rows: of a table, or of the JSON that another database exports.
+
+use clap::Args;
+
+use crate::transfer::table::DialectArgs;
+
+#[derive(Debug, Clone, Args)]
+pub(super) struct RowArgs {
+    /// Make a document of each row, with this column as its key. Of rows in JSON: a member, or a pointer such as /Item/pk/S
+    #[arg(long, value_name = "COLUMN", conflicts_with_all = ["from_redis", "with_metadata"])]
+    pub(super) key: Option<String>,
+
+    /// Put this before the key of each row
+    #[arg(long, short, value_name = "TEXT", conflicts_with = "from_redis")]
+    pub(super) prefix: Option<String>,
+
+    /// The columns that hold numbers, with commas between them; other cells stay text
+    #[arg(long, value_name = "COLUMNS", value_delimiter = ',', requires = "key")]
+    pub(super) numbers: Vec<String>,
+
+    #[command(flatten)]
+    pub(super) dialect: DialectArgs,
+}
+
+impl RowArgs {
+    pub(super) fn prefix(&self) -> &str {
+        self.prefix.as_deref().unwrap_or_default()
+    }
+
+    /// Whether an option is given that means something for tables alone.
+    pub(super) fn is_for_table(&self) -> bool {
+        !self.numbers.is_empty() || self.dialect != DialectArgs::default()
+    }
+}
