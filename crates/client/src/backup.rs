@@ -19,7 +19,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn backup(&self, rate_mb: Option<u32>) -> Result<BackupStream, ClientError> {
         let url = self.address.backup(rate_mb);
-        let response = self.send_streamed(self.http.get(url)).await?;
+        let response = self.send_streamed(|| self.http.get(&url)).await?;
         Ok(BackupStream { client: self.clone(), response })
     }
 }

@@ -3,9 +3,10 @@
 use kvstore_types::{Key, Revision};
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use tokio::time::Instant;
 
 use crate::{
-    Client, ClientError, Entry,
+    Backoff, Client, ClientError, Entry,
     entry::AnsweredEntry,
     limits::CLIENT_CHANGES_WAIT_SECONDS_MAX,
     send::{Pass, Repeat},
@@ -32,6 +33,9 @@ pub struct Changes {
     from_beginning: bool,
     is_current: bool,
     is_reset: bool,
+    backoff: Backoff,
+    /// After a failure: no request is sent before.
+    paused_until: Option<Instant>,
 }
 
 #[derive(Deserialize)]
@@ -56,7 +60,17 @@ impl Client {
     /// The changes of keys that begin with `prefix`, after a cursor, or from the first call on.
     #[must_use]
     pub fn changes(&self, prefix: Option<String>, keys_only: bool, cursor: Option<String>) -> Changes {
-        Changes { client: self.clone(), prefix, keys_only, cursor, from_beginning: false, is_current: false, is_reset: false }
+        Changes {
+            client: self.clone(),
+            prefix,
+            keys_only,
+            cursor,
+            from_beginning: false,
+            is_current: false,
+            is_reset: false,
+            backoff: Backoff::default(),
+            paused_until: None,
+        }
     }
 }
 
@@ -80,11 +94,14 @@ impl Changes {
     }
 
     /// The next changes. Waits for them for a while; then there are none. After an error the same can be asked for again, and nothing is
-    /// missed.
+    /// missed or given twice; that call pauses first, for as long as the server asked.
     ///
     /// # Errors
     /// See [`ClientError`]. The status 410 means that the changes after the cursor are not kept any more.
     pub async fn next(&mut self) -> Result<Vec<Change>, ClientError> {
+        if let Some(until) = self.paused_until {
+            tokio::time::sleep_until(until).await;
+        }
         // The server is silent meanwhile.
         let wait = (self.client.timeout.as_secs() / 2).clamp(1, CLIENT_CHANGES_WAIT_SECONDS_MAX);
         let mut query = vec![("wait", wait.to_string())];
@@ -93,7 +110,10 @@ impl Changes {
         query.extend(self.from_beginning.then(|| ("initial", "true".to_owned())));
         query.extend(self.cursor.clone().map(|cursor| ("cursor", cursor)));
         let url = self.client.address.changes(&query);
-        let page: WireChanges = self.client.send(Repeat::Never, Pass::Success, || self.client.http.get(&url)).await?.json()?;
+        let answer = self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await;
+        self.paused_until = answer.as_ref().err().map(|error| Instant::now() + self.backoff.after(error));
+        let page: WireChanges = answer?.json()?;
+        self.backoff = Backoff::default();
         let changes = page.changes.iter().map(|change| Change::parse(change)).collect::<Result<_, _>>()?;
         (self.cursor, self.is_current, self.is_reset) = (Some(page.next_cursor), page.current, page.reset);
         Ok(changes)

@@ -1,6 +1,10 @@
 //! `Client`: one server, one pool of connections.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use kvstore_tls::Trust;
 use kvstore_types::limits;
@@ -13,6 +17,7 @@ use crate::{
     known_certificate,
     limits::{CLIENT_CONNECT_MS_MAX, CLIENT_IDLE_MS_MAX},
     proxy::HttpsProxy,
+    retries::Retries,
 };
 
 /// A client of one server. Cheap to clone; clones share their connections.
@@ -24,6 +29,9 @@ pub struct Client {
     pub(crate) timeout: Duration,
     /// The address of the proxy on the way, if there is one.
     pub(crate) proxy: Option<String>,
+    pub(crate) retries: Retries,
+    /// Once it has, a refused connection is an outage, and no wrong address.
+    pub(crate) has_answered: Arc<AtomicBool>,
 }
 
 /// How a client speaks to its server.
@@ -31,13 +39,14 @@ pub struct Client {
 pub struct ClientOptions {
     /// Is sent with each request.
     pub token: Option<String>,
-    /// A request is given up when the server has been silent for so long.
+    /// A request is given up when the server has been silent for so long, and a call is repeated for so long.
     pub timeout: Duration,
     /// For `https://`: a PEM file with the authorities that are trusted, in place of those of the machine.
     pub ca_file: Option<PathBuf>,
-    /// For `https://`: a PEM file with the certificate of the server itself. It is trusted by whatever name it is reached, and no other is.
+    /// For `https://`: a PEM file with the certificate of the server itself. It is trusted by whatever name it is reached, and no other is
+    /// but those that `ca_file` vouches for.
     pub certificate: Option<PathBuf>,
-    /// For `https://`: the proxy that connects to the server (CONNECT).
+    /// For `https://`: the proxy that connects to the server (CONNECT), unless that is on loopback.
     pub proxy: Option<HttpsProxy>,
 }
 
@@ -70,6 +79,25 @@ impl Client {
     /// The URL, the token or the authorities can't be used.
     pub fn with_options(url: &str, options: &ClientOptions) -> Result<Self, ClientError> {
         let address = Address::parse(url)?;
+        let tls = tls(&address, options);
+        Self::build(address, options, tls)
+    }
+
+    /// A client that takes any certificate, and has no token: for the health check of a server on the same machine.
+    ///
+    /// # Errors
+    /// The URL can't be used.
+    pub fn unverified(url: &str, timeout: Duration) -> Result<Self, ClientError> {
+        Self::build(Address::parse(url)?, &ClientOptions { timeout, ..ClientOptions::default() }, known_certificate::unverified())
+    }
+
+    /// The same client, which repeats calls in another way.
+    #[must_use]
+    pub fn with_retries(self, retries: Retries) -> Self {
+        Self { retries, ..self }
+    }
+
+    fn build(address: Address, options: &ClientOptions, tls: Result<ClientConfig, String>) -> Result<Self, ClientError> {
         let mut headers = HeaderMap::new();
         if let Some(token) = &options.token {
             let mut bearer = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| AddressError::Token)?;
@@ -79,7 +107,7 @@ impl Client {
         let proxy = options.proxy.as_ref().filter(|proxy| address.is_encrypted() && !proxy.passes_over(address.host()));
         let (proxy, proxy_address) = proxy.map(HttpsProxy::resolve).transpose()?.unzip();
         let http = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls(&address, options).map_err(AddressError::Authorities)?)
+            .tls_backend_preconfigured(tls.map_err(AddressError::Authorities)?)
             .default_headers(headers)
             .user_agent(concat!("kvstore/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(options.timeout.min(Duration::from_millis(CLIENT_CONNECT_MS_MAX)))
@@ -96,7 +124,14 @@ impl Client {
             None => http,
         };
         let http = http.build().map_err(|error| ClientError::Connect { url: address.as_str().into(), reason: error.to_string() })?;
-        Ok(Self { address, http, timeout: options.timeout, proxy: proxy_address })
+        Ok(Self {
+            address,
+            http,
+            timeout: options.timeout,
+            proxy: proxy_address,
+            retries: Retries::default(),
+            has_answered: Arc::default(),
+        })
     }
 
     /// The server's URL.
@@ -108,7 +143,7 @@ impl Client {
 
 fn tls(address: &Address, options: &ClientOptions) -> Result<ClientConfig, String> {
     if let Some(certificate) = options.certificate.as_deref().filter(|_| address.is_encrypted()) {
-        return known_certificate::config(certificate);
+        return known_certificate::config(certificate, options.ca_file.as_deref());
     }
     if address.is_encrypted() {
         return kvstore_tls::client_config(options.ca_file.as_deref().map_or(Trust::System, Trust::File));

@@ -54,7 +54,7 @@ pub enum ClientError {
         /// The revision that the key has now, if it is there (writes of one key).
         current: Option<Revision>,
     },
-    /// The server refused the request (4xx). Sending it again unchanged is of no use.
+    /// The server refused the request (4xx). Sending it again unchanged is of no use, unless the status is 429.
     #[error("{problem}")]
     Refused {
         /// What the server said.
@@ -95,7 +95,18 @@ impl ClientError {
         match self {
             Self::Connect { .. } | Self::Interrupted { .. } => true,
             Self::Failed { problem, .. } => matches!(problem.status, 502..=504),
+            Self::Refused { problem } => problem.status == 429,
             _ => false,
+        }
+    }
+
+    /// How long the server asks to wait before the next attempt.
+    #[must_use]
+    pub const fn retry_after(&self) -> Option<Duration> {
+        match self {
+            Self::Failed { retry_after, .. } => *retry_after,
+            Self::Refused { problem } => problem.retry_after,
+            _ => None,
         }
     }
 
@@ -132,6 +143,9 @@ pub struct Problem {
     /// By which the server's log can be searched.
     #[serde(default)]
     pub request_id: Option<String>,
+    /// The `Retry-After` of a 429.
+    #[serde(skip)]
+    pub retry_after: Option<Duration>,
 }
 
 /// One fault in a request.

@@ -14,7 +14,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn get(&self, key: &Key) -> Result<Option<Entry>, ClientError> {
-        let answer = self.send(Repeat::Never, Pass::Absent, || self.http.get(self.address.key(key, &[]))).await?;
+        let answer = self.send(Repeat::Read, Pass::Absent, || self.http.get(self.address.key(key, &[]))).await?;
         if answer.status == 404 {
             return Ok(None);
         }
@@ -31,7 +31,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn get_raw(&self, key: &Key) -> Result<Option<RawEntry>, ClientError> {
         let url = self.address.key(key, &[]);
-        let answer = self.send(Repeat::Never, Pass::Absent, || self.http.get(&url).header("accept", "application/octet-stream")).await?;
+        let answer = self.send(Repeat::Read, Pass::Absent, || self.http.get(&url).header("accept", "application/octet-stream")).await?;
         if answer.status == 404 {
             return Ok(None);
         }

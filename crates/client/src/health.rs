@@ -33,7 +33,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn readiness(&self) -> Result<Readiness, ClientError> {
         let url = self.address.ready();
-        let answer = self.send(Repeat::Never, Pass::Unready, || self.http.get(&url)).await?;
+        let answer = self.send(Repeat::Probe, Pass::Unready, || self.http.get(&url)).await?;
         let state = std::str::from_utf8(&answer.body).unwrap_or_default().trim();
         let is_word = !state.is_empty() && state.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
         if !is_word {
@@ -48,7 +48,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn health(&self) -> Result<Health, ClientError> {
         let url = self.address.health();
-        let answer = self.send(Repeat::Never, Pass::Unhealthy, || self.http.get(&url)).await?;
+        let answer = self.send(Repeat::Probe, Pass::Unhealthy, || self.http.get(&url)).await?;
         let document: Value = answer.json()?;
         if document.get("status").is_none_or(|status| !status.is_string()) {
             return Err(ClientError::BadAnswer("the health document has no status".into()));

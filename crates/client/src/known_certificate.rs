@@ -1,7 +1,8 @@
-//! A server that is known by its certificate, and not by its name: the one beside the client, whose files are at hand.
+//! The server beside the client, which is reached by an address that its certificate may not have: it is known by its file, or not at all.
 
 use std::{path::Path, sync::Arc};
 
+use kvstore_tls::Trust;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -9,32 +10,56 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
 };
 
-/// Settings that take the first certificate in a file, and no other.
-pub(crate) fn config(path: &Path) -> Result<ClientConfig, String> {
-    let certificate = CertificateDer::from_pem_file(path);
-    let certificate = certificate.map_err(|error| format!("the certificate {} can't be used: {error}", path.display()))?;
+/// Settings that take the first certificate in a file, and those that `ca_file` vouches for.
+pub(crate) fn config(path: &Path, ca_file: Option<&Path>) -> Result<ClientConfig, String> {
+    let pem = kvstore_tls::read_pem(path).map_err(|error| error.to_string());
+    let certificate = pem.and_then(|pem| CertificateDer::from_pem_slice(&pem).map_err(|error| error.to_string()));
+    match (certificate, ca_file.map(Trust::File)) {
+        (Ok(certificate), trust) => of(Accepted::Known(certificate, trust.map(kvstore_tls::verifier).transpose()?)),
+        (Err(_), Some(trust)) => kvstore_tls::client_config(trust),
+        (Err(error), None) => Err(format!("the certificate {} can't be used: {error}", path.display())),
+    }
+}
+
+/// Settings that take any certificate. Nothing secret may be sent with them.
+pub(crate) fn unverified() -> Result<ClientConfig, String> {
+    of(Accepted::Any)
+}
+
+fn of(accepted: Accepted) -> Result<ClientConfig, String> {
     let provider = kvstore_tls::provider();
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(Known { certificate, provider })).with_no_client_auth())
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(BesideVerifier { accepted, provider })).with_no_client_auth())
 }
 
 #[derive(Debug)]
-struct Known {
-    certificate: CertificateDer<'static>,
+enum Accepted {
+    Known(CertificateDer<'static>, Option<Arc<dyn ServerCertVerifier>>),
+    Any,
+}
+
+#[derive(Debug)]
+struct BesideVerifier {
+    accepted: Accepted,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Known {
+impl ServerCertVerifier for BesideVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if *certificate == self.certificate { Ok(ServerCertVerified::assertion()) } else { Err(CertificateError::UnknownIssuer.into()) }
+        match &self.accepted {
+            Accepted::Any => Ok(ServerCertVerified::assertion()),
+            Accepted::Known(known, _) if certificate == known => Ok(ServerCertVerified::assertion()),
+            Accepted::Known(_, Some(authorities)) => authorities.verify_server_cert(certificate, intermediates, name, ocsp, now),
+            Accepted::Known(_, None) => Err(CertificateError::UnknownIssuer.into()),
+        }
     }
 
     fn verify_tls12_signature(

@@ -1,7 +1,7 @@
 //! The Rust client of kvstore: the outgoing side of the wire contract, for the command line, tests and tools.
 //!
 //! It knows HTTP and the data model's types, and nothing of how the server is built. It reads no environment, and no files but those of trusted authorities.
-//! A write is never repeated by itself, unless it carries an idempotency key; every error tells what became of the write.
+//! A call is repeated where that is safe ([`Retries`]); every error tells what became of the write.
 
 #![warn(missing_docs)]
 
@@ -29,6 +29,7 @@ mod put;
 mod raw_pages;
 mod read_many;
 mod restore;
+mod retries;
 mod send;
 mod tokens;
 
@@ -52,4 +53,5 @@ pub use put::{PutAnswer, PutOptions};
 pub use raw_pages::{PageEntry, PageValue, RawEntries, RawPage, RawValues};
 pub use reqwest::Upgraded;
 pub use restore::RestoreAnswer;
+pub use retries::{Backoff, Retries};
 pub use tokens::{Access, Grant, NewToken, Token};

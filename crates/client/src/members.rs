@@ -64,7 +64,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn cluster_health(&self) -> Result<ClusterHealth, ClientError> {
         let url = self.address.members("");
-        self.send(Repeat::Never, Pass::Success, || self.http.get(&url)).await?.json()
+        self.send(Repeat::Read, Pass::Success, || self.http.get(&url)).await?.json()
     }
 
     /// Hands the lead to a node.

@@ -81,7 +81,7 @@ impl Pages {
     /// See [`ClientError`].
     pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>, ClientError> {
         let Some(url) = self.next_url() else { return Ok(None) };
-        let answer = self.client.send(Repeat::Never, Pass::Success, || self.client.http.get(&url)).await?;
+        let answer = self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
         let page: WirePage = answer.json()?;
         if page.count != page.results.len() {
             return Err(ClientError::BadAnswer(format!("a page says count {} and holds {}", page.count, page.results.len())));

@@ -39,7 +39,7 @@ impl Prefix {
     /// See [`ClientError`].
     pub async fn count_next(&mut self) -> Result<Option<u64>, ClientError> {
         let Some(url) = self.url(&[("count_only", "true".to_owned())]) else { return Ok(None) };
-        let answer = self.client.send(Repeat::Never, Pass::Success, || self.client.http.get(&url)).await?;
+        let answer = self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
         self.take(answer.json()?)
     }
 

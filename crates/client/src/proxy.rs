@@ -1,4 +1,5 @@
-//! `HttpsProxy`: the proxy that connects to an `https://` server, and the hosts that are reached without it. The rules are those of curl.
+//! `HttpsProxy`: the proxy that connects to an `https://` server, and the hosts that are reached without it. The rules are those of curl,
+//! but loopback is never asked for through a proxy: that would be the proxy's own.
 
 use std::net::IpAddr;
 
@@ -25,7 +26,7 @@ impl HttpsProxy {
 
     /// Whether a host is reached without the proxy.
     pub(crate) fn passes_over(&self, host: Option<Host<String>>) -> bool {
-        host.is_some_and(|host| self.except.iter().any(|except| except == "*" || is_of(&host, except)))
+        host.is_some_and(|host| is_loopback(&host) || self.except.iter().any(|except| except == "*" || is_of(&host, except)))
     }
 
     /// The proxy as requests take it, and its address without the password that may be in the URL.
@@ -37,6 +38,14 @@ impl HttpsProxy {
         let port = url.port_or_known_default().map(|port| format!(":{port}")).unwrap_or_default();
         let address = format!("{}{port}", url.host_str().unwrap_or_default());
         Ok((Proxy::https(url).map_err(|error| AddressError::Proxy(error.to_string()))?, address))
+    }
+}
+
+fn is_loopback(host: &Host<String>) -> bool {
+    match host {
+        Host::Domain(_) => is_of(host, "localhost"),
+        Host::Ipv4(address) => address.is_loopback() || address.is_unspecified(),
+        Host::Ipv6(address) => address.to_canonical().is_loopback() || address.is_unspecified(),
     }
 }
 
@@ -80,21 +89,25 @@ mod tests {
             ("example.org", "example.org"),
             ("other, Example.org", "kv.example.org"),
             (".example.org other", "kv.example.org"),
-            ("127.0.0.1", "127.0.0.1"),
+            ("10.0.0.1", "10.0.0.1"),
+            ("", "localhost"),
+            ("", "kv.localhost."),
+            ("", "127.8.0.1"),
+            ("", "[::ffff:127.0.0.1]"),
             ("10.0.0.0/8", "10.1.2.3"),
             ("0.0.0.0/0", "10.1.2.3"),
-            ("::1", "[::1]"),
+            ("", "[::1]"),
             ("fd00::/8", "[fd12::1]"),
         ] {
             assert!(passes_over(except, host), "{except:?} does not except {host}");
         }
         for (except, host) in [
-            ("", "localhost"),
+            ("", "localhost.example"),
             ("example.org", "notexample.org"),
             ("kv.example.org", "example.org"),
             ("10.0.0.0/8", "11.1.2.3"),
             ("10.0.0.0/99", "10.1.2.3"),
-            ("127.0.0.1", "localhost"),
+            ("127.0.0.1", "notlocalhost"),
             ("::/0", "10.1.2.3"),
         ] {
             assert!(!passes_over(except, host), "{except:?} excepts {host}");

@@ -75,7 +75,7 @@ impl Pages {
     /// See [`ClientError`].
     pub async fn next_raw(&mut self) -> Result<Option<RawPage>, ClientError> {
         let Some(url) = self.next_url() else { return Ok(None) };
-        let answer = self.client.send(Repeat::Never, Pass::Success, || self.client.http.get(&url)).await?;
+        let answer = self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
         let text = utf8(&answer.body)?;
         // The members after the entries are found from the end: a quote inside a string is escaped, so this text is a member's name.
         let tail = text.rfind("\"has_more\":").and_then(|at| text.get(at..)).map(|rest| format!("{{{rest}"));

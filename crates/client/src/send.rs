@@ -1,15 +1,18 @@
 //! Sending requests, with retries where a repeat is safe.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use kvstore_types::{IdempotencyKey, Key, Revision, limits};
+use jiff::fmt::rfc2822::DateTimeParser;
+use kvstore_types::{Key, Revision, limits};
 use reqwest::{RequestBuilder, header::HeaderMap};
 use serde::de::DeserializeOwned;
 
+pub(crate) use crate::retries::Repeat;
 use crate::{
     Client, ClientError, Problem, WriteOutcome, address,
-    limits::{CLIENT_ATTEMPTS_MAX, CLIENT_PROBE_BYTES_MAX, CLIENT_RETRY_WAIT_MS_MAX},
+    limits::{CLIENT_PROBE_BYTES_MAX, CLIENT_RETRY_AFTER_SECONDS_MAX},
+    retries::Attempts,
 };
 
 /// An answer, read to its end.
@@ -17,20 +20,6 @@ pub(crate) struct RawAnswer {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
-}
-
-/// Whether a request may be sent again after an error.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Repeat {
-    Never,
-    /// It carries an idempotency key: a repeat gets the first answer.
-    Idempotent,
-}
-
-impl Repeat {
-    pub(crate) const fn of(key: Option<&IdempotencyKey>) -> Self {
-        if key.is_some() { Self::Idempotent } else { Self::Never }
-    }
 }
 
 /// What counts as an answer, beside success.
@@ -59,41 +48,52 @@ impl Pass {
 const KEY_NOT_FOUND: &str = "urn:kvstore:problem:key-not-found";
 
 impl Client {
-    /// Sends a request that `build` makes anew for each attempt, and sorts the answer.
+    /// Sends a request that `build` makes for each attempt, and sorts the answer.
     pub(crate) async fn send(&self, repeat: Repeat, pass: Pass, build: impl Fn() -> RequestBuilder) -> Result<RawAnswer, ClientError> {
-        let mut attempt = 1;
+        self.with_repeats(repeat, || async { self.read(self.begin(build()).await?, pass).await?.sort(pass) }).await
+    }
+
+    /// Sends a read whose answer is too large to be held. An answer that is no success is read and sorted as any other.
+    pub(crate) async fn send_streamed(&self, build: impl Fn() -> RequestBuilder) -> Result<reqwest::Response, ClientError> {
+        let attempt = || async {
+            let response = self.begin(build()).await?;
+            if response.status().is_success() {
+                return Ok(response);
+            }
+            let status = response.status().as_u16();
+            self.read(response, Pass::Success).await?.sort(Pass::Success)?;
+            Err(ClientError::BadAnswer(format!("status {status} where an archive should come")))
+        };
+        self.with_repeats(Repeat::Read, attempt).await
+    }
+
+    async fn with_repeats<T, F>(&self, repeat: Repeat, attempt: impl Fn() -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let mut attempts = Attempts::new(self.retries, repeat, self.timeout);
         let mut uncertain = None;
         loop {
-            let result = self.send_once(build(), pass).await.and_then(|answer| answer.sort(pass));
-            match result {
-                Err(error) if repeat == Repeat::Idempotent && error.is_retryable() && attempt < CLIENT_ATTEMPTS_MAX => {
-                    tokio::time::sleep(wait_before_repeat(&error, attempt)).await;
-                    attempt += 1;
-                    if error.outcome() == WriteOutcome::Unknown {
-                        uncertain = Some(error);
-                    }
-                }
+            let error = match attempt().await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            let Some(pause) = attempts.pause(&error, self.has_answered.load(Ordering::Relaxed)) else {
                 // That the last attempt was not applied says nothing of an earlier one that may have been.
-                Err(error) if error.outcome() == WriteOutcome::NotApplied && error.is_retryable() => return Err(uncertain.unwrap_or(error)),
-                result => return result,
+                let is_undecided = error.is_retryable() || matches!(error, ClientError::Untrusted { .. });
+                return Err(uncertain.filter(|_| is_undecided && error.outcome() == WriteOutcome::NotApplied).unwrap_or(error));
+            };
+            if repeat == Repeat::Idempotent && error.outcome() == WriteOutcome::Unknown {
+                uncertain = Some(error);
             }
+            tokio::time::sleep(pause).await;
         }
     }
 
-    /// Sends a request whose answer is too large to be held. An answer that is no success is read and sorted as any other.
-    pub(crate) async fn send_streamed(&self, request: RequestBuilder) -> Result<reqwest::Response, ClientError> {
+    async fn begin(&self, request: RequestBuilder) -> Result<reqwest::Response, ClientError> {
         let response = request.send().await.map_err(|error| self.transport(&error))?;
-        if response.status().is_success() {
-            return Ok(response);
-        }
-        let status = response.status().as_u16();
-        self.read(response, Pass::Success).await?.sort(Pass::Success)?;
-        Err(ClientError::BadAnswer(format!("status {status} where an archive should come")))
-    }
-
-    async fn send_once(&self, request: RequestBuilder, pass: Pass) -> Result<RawAnswer, ClientError> {
-        let response = request.send().await.map_err(|error| self.transport(&error))?;
-        self.read(response, pass).await
+        self.has_answered.store(true, Ordering::Relaxed);
+        Ok(response)
     }
 
     async fn read(&self, mut response: reqwest::Response, pass: Pass) -> Result<RawAnswer, ClientError> {
@@ -146,6 +146,11 @@ impl RawAnswer {
             (503, None) if pass == Pass::Unhealthy && self.is("application/json") => Ok(self),
             (503, None) if pass == Pass::Unready && self.is("text/plain") => Ok(self),
             (412, Some(problem)) => Err(ClientError::ConditionFailed { problem: problem.into(), current: self.revision() }),
+            (429, problem) => {
+                let detail = "something before the server takes no more requests for now".into();
+                let problem = problem.unwrap_or_else(|| Problem { status, detail, ..Problem::default() });
+                Err(ClientError::Refused { problem: Problem { retry_after: self.retry_after(), ..problem }.into() })
+            }
             (400..500, Some(problem)) => Err(ClientError::Refused { problem: problem.into() }),
             // A server of ours says what its limit is.
             (413, None) => {
@@ -171,9 +176,17 @@ impl RawAnswer {
         let not_applied = problem.outcome.as_deref() == Some("not_applied");
         ClientError::Failed {
             outcome: if not_applied { WriteOutcome::NotApplied } else { WriteOutcome::Unknown },
-            retry_after: self.header("retry-after").and_then(|text| text.parse().ok()).map(Duration::from_secs),
+            retry_after: self.retry_after(),
             problem: problem.into(),
         }
+    }
+
+    /// `Retry-After`: seconds, or a date by the clock of its sender (RFC 9110, 10.2.3).
+    fn retry_after(&self) -> Option<Duration> {
+        let date = |name| DateTimeParser::new().parse_timestamp(self.header(name)?).ok();
+        let until = || Some(date("retry-after")?.as_second() - date("date").unwrap_or_else(jiff::Timestamp::now).as_second());
+        let seconds = self.header("retry-after")?.trim().parse().ok().or_else(|| u64::try_from(until()?).ok())?;
+        Some(Duration::from_secs(seconds.min(CLIENT_RETRY_AFTER_SECONDS_MAX)))
     }
 
     fn problem(&self) -> Option<Problem> {
@@ -211,14 +224,4 @@ impl RawAnswer {
             None => Err(ClientError::BadAnswer("it names no key (KV-Key)".into())),
         }
     }
-}
-
-/// What the server asked for, or 100 ms doubled at each attempt.
-fn wait_before_repeat(error: &ClientError, attempt: u32) -> Duration {
-    let asked = match error {
-        ClientError::Failed { retry_after, .. } => *retry_after,
-        _ => None,
-    };
-    let wait = asked.unwrap_or_else(|| Duration::from_millis(100) * 2_u32.saturating_pow(attempt - 1));
-    wait.min(Duration::from_millis(CLIENT_RETRY_WAIT_MS_MAX))
 }

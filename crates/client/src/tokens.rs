@@ -82,7 +82,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn tokens(&self) -> Result<Vec<Token>, ClientError> {
         let url = self.address.tokens("");
-        let wire: WireTokens = self.send(Repeat::Never, Pass::Success, || self.http.get(&url)).await?.json()?;
+        let wire: WireTokens = self.send(Repeat::Read, Pass::Success, || self.http.get(&url)).await?.json()?;
         Ok(wire.tokens)
     }
 
@@ -117,7 +117,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn access(&self) -> Result<Access, ClientError> {
         let url = self.address.access();
-        self.send(Repeat::Never, Pass::Success, || self.http.get(&url)).await?.json()
+        self.send(Repeat::Read, Pass::Success, || self.http.get(&url)).await?.json()
     }
 
     /// Revokes a token.

@@ -1,4 +1,4 @@
-//! SIGHUP: it ends a server whose terminal was closed. At any other it asks for files to be read again, which `tls.rs` and `token_file.rs` do.
+//! SIGHUP: it ends a server whose terminal was closed. At any other it asks for files to be read again, see `reload.rs`.
 
 use std::fs::{self, File};
 

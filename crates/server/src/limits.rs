@@ -39,13 +39,13 @@ pub(crate) const SPREADSHEET_CELL_UNITS_MAX: usize = 32_767;
 pub(crate) const EXPORT_PAGE_BYTES: usize = 4 << 20;
 /// How long a transfer waits for a server that went away, unless `--retry-for` says otherwise.
 pub(crate) const TRANSFER_RETRY_SECONDS_DEFAULT: u64 = 120;
-/// The first wait of a transfer before a request is sent again; it doubles at each attempt.
-pub(crate) const TRANSFER_RETRY_WAIT_MS_MIN: u64 = 200;
-/// The longest such wait.
-pub(crate) const TRANSFER_RETRY_WAIT_MS_MAX: u64 = 5_000;
 
 /// From so many days before its end on, a certificate is warned about.
 pub(crate) const CERTIFICATE_WARNING_DAYS: u64 = 14;
+/// A certificate that lives shortly is warned about in this last part of its life: renewals come when a third is left.
+pub(crate) const CERTIFICATE_WARNING_LIFE_DIVISOR: u64 = 5;
+/// How often the files of the certificate and of the token are compared with what was read.
+pub(crate) const RELOAD_POLL_MS: u64 = 2_000;
 
 /// Other nodes that health tells of.
 pub(crate) const OTHER_NODES_MAX: usize = 64;

@@ -13,6 +13,7 @@ mod hangup;
 mod limits;
 mod log_writer;
 mod nodes;
+mod reload;
 mod resources;
 mod settings;
 mod shutdown;

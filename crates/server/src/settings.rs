@@ -125,7 +125,7 @@ pub(crate) struct Settings {
     #[arg(long, env = "POSTGRES_SSLROOTCERT", value_name = "FILE")]
     pub(crate) postgres_sslrootcert: Option<String>,
 
-    /// Serve HTTPS, with the certificate in this PEM file, and those between it and its authority behind it; read again on SIGHUP
+    /// Serve HTTPS, with the certificate in this PEM file, and those between it and its authority behind it; read again when it changes
     #[arg(long, env = "KVSTORE_TLS_CERT", value_name = "FILE")]
     tls_cert: Option<PathBuf>,
 
@@ -207,7 +207,7 @@ pub(crate) struct Settings {
     #[arg(long, env = "KVSTORE_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub(crate) token: Option<String>,
 
-    /// A file with that token, which is read again on SIGHUP
+    /// A file with that token, which is read again when it changes
     #[arg(long, env = "KVSTORE_TOKEN_FILE", value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
 

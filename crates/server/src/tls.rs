@@ -1,4 +1,4 @@
-//! The certificate of the server: where it comes from, when it is read again, and what an operator is told of its end.
+//! The certificate of the server: where it comes from, when it is read again, and the warnings of its end.
 
 mod identity;
 mod self_signed;
@@ -14,14 +14,13 @@ use std::{
 use anyhow::{Context, anyhow};
 use kvstore_api::TlsConfig;
 use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
     task::JoinSet,
     time::{Instant, interval},
 };
 
-pub(crate) use self::identity::Identity;
+pub(crate) use self::identity::{Identity, Remaining};
 use self::self_signed::{CERTIFICATE, SelfSigned};
-use crate::{limits::CERTIFICATE_WARNING_DAYS, settings::Settings};
+use crate::{reload::Reloads, settings::Settings};
 
 /// The folder of a self-signed certificate in the data directory.
 const FOLDER: &str = "tls";
@@ -29,7 +28,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// How often the end of the certificate is looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(3_600);
 
-/// The certificate in use. Signals are not listened to any more once this is dropped.
+/// The certificate in use. Its files are not followed any more once this is dropped.
 pub(crate) struct Encryption {
     identity: Arc<Identity>,
     is_self_signed: bool,
@@ -54,7 +53,8 @@ impl Encryption {
         if !settings.tls_self_signed {
             return Ok(None);
         }
-        let made = SelfSigned::in_folder(&settings.data_dir.join(FOLDER), &names(address)).map_err(|error| anyhow!(error))?;
+        let made =
+            SelfSigned::in_folder(&settings.data_dir.join(FOLDER), &addresses(address), host_name()).map_err(|error| anyhow!(error))?;
         if made.is_new {
             tracing::info!(certificate = %made.certificate.display(), "a self-signed certificate was made");
         }
@@ -62,10 +62,10 @@ impl Encryption {
     }
 
     fn start(certificate: &Path, key: &Path, is_self_signed: bool) -> anyhow::Result<Self> {
+        let reloads = Reloads::of(vec![certificate.to_owned(), key.to_owned()]).context("signals can't be caught")?;
         let identity = Arc::new(Identity::read(certificate, key).map_err(|error| anyhow!(error))?);
-        let hangup = signal(SignalKind::hangup()).context("signals can't be caught")?;
         let mut upkeep = JoinSet::new();
-        upkeep.spawn(look_after(Arc::clone(&identity), hangup));
+        upkeep.spawn(look_after(Arc::clone(&identity), reloads));
         Ok(Self { identity, is_self_signed, _upkeep: upkeep })
     }
 
@@ -87,24 +87,25 @@ pub(crate) fn certificate_file(settings: &Settings) -> Option<PathBuf> {
     settings.certificate().map(|(certificate, _)| certificate.to_owned()).or(self_signed)
 }
 
-/// The names by which this machine and others may reach the server.
-fn names(address: SocketAddr) -> Vec<String> {
+/// The names by which the server is reached wherever it runs with these settings.
+fn addresses(address: SocketAddr) -> Vec<String> {
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
     if !address.ip().is_unspecified() && !address.ip().is_loopback() {
         names.push(address.ip().to_string());
     }
+    names
+}
+
+fn host_name() -> Option<String> {
     // In a sandbox one of them may be out of reach.
     let host = fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| fs::read_to_string("/etc/hostname")).unwrap_or_default();
     let host = host.trim();
     let is_name = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
-    if is_name && host != "localhost" {
-        names.push(host.to_ascii_lowercase());
-    }
-    names
+    (is_name && host != "localhost").then(|| host.to_ascii_lowercase())
 }
 
-/// Reads the files again at each SIGHUP, and says in time when the certificate ends.
-async fn look_after(identity: Arc<Identity>, mut hangup: Signal) {
+/// Reads the files again when they change, and says in time when the certificate ends.
+async fn look_after(identity: Arc<Identity>, mut reloads: Reloads) {
     metrics::describe_gauge!(
         "kvstore_tls_certificate_expiry_timestamp_seconds",
         metrics::Unit::Seconds,
@@ -117,7 +118,7 @@ async fn look_after(identity: Arc<Identity>, mut hangup: Signal) {
         ends_at.set(identity.ends_at() as f64);
         tokio::select! {
             _ = ticks.tick() => {}
-            _ = hangup.recv() => {
+            () = reloads.next() => {
                 match identity.read_again() {
                     Ok(()) => tracing::info!("the TLS certificate was read again, and new connections get it"),
                     Err(reason) => tracing::error!(reason, "the new TLS certificate is refused, and the last one stays"),
@@ -125,24 +126,19 @@ async fn look_after(identity: Arc<Identity>, mut hangup: Signal) {
                 warned = None;
             }
         }
-        if warned.is_none_or(|at| at.elapsed() >= DAY) && warn(identity.ends_at(), identity.file()) {
+        if warned.is_none_or(|at| at.elapsed() >= DAY) && warn(&identity) {
             warned = Some(Instant::now());
         }
     }
 }
 
 /// Warns of a certificate that ends soon, or has ended. Says whether it did.
-fn warn(ends_at: u64, file: &Path) -> bool {
-    let certificate = file.display();
-    match days_left(ends_at) {
-        Some(days) if days >= CERTIFICATE_WARNING_DAYS => return false,
-        Some(days) => tracing::warn!(%certificate, days, "the TLS certificate ends soon; replace the file, then send SIGHUP"),
-        None => tracing::warn!(%certificate, "the TLS certificate has expired, and clients refuse it; replace the file, then send SIGHUP"),
+fn warn(identity: &Identity) -> bool {
+    let certificate = identity.file().display();
+    match identity.remaining() {
+        Remaining::Enough { .. } => return false,
+        Remaining::Little { days } => tracing::warn!(%certificate, days, "the TLS certificate ends soon; replace the file"),
+        Remaining::Nothing => tracing::warn!(%certificate, "the TLS certificate has expired, and clients refuse it; replace the file"),
     }
     true
-}
-
-/// The whole days until a certificate ends; `None` where it has ended.
-pub(crate) fn days_left(ends_at: u64) -> Option<u64> {
-    ends_at.checked_sub(identity::seconds_now()).map(|seconds| seconds / DAY.as_secs())
 }

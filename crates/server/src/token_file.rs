@@ -1,16 +1,16 @@
-//! The file of the server's token, read again on SIGHUP: so the token is changed without a restart.
+//! The file of the server's token, read again when it changes and on SIGHUP: so the token is changed without a restart.
 
 use std::path::PathBuf;
 
 use kvstore_service::Service;
-use tokio::signal::unix::{SignalKind, signal};
 
-use crate::settings;
+use crate::{reload::Reloads, settings};
 
-/// Takes the token from its file whenever the process is told to.
+/// Takes the token from its file whenever it is to be reloaded.
 pub(crate) async fn follow(path: PathBuf, service: Service) {
-    let Ok(mut hangups) = signal(SignalKind::hangup()) else { return };
-    while hangups.recv().await.is_some() {
+    let Ok(mut reloads) = Reloads::of(vec![path.clone()]) else { return };
+    loop {
+        reloads.next().await;
         match settings::token_of_file(&path) {
             Ok(token) => {
                 service.known_tokens().set_own(&token);

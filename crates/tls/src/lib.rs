@@ -34,11 +34,19 @@ pub fn roots_of_file(path: &Path) -> Result<RootCertStore, String> {
 /// As for [`roots_of_file`].
 pub fn pem_of_file(path: &Path) -> Result<Vec<u8>, String> {
     roots_of_file(path)?;
-    std::fs::read(path).map_err(|error| unusable(path, &error))
+    read_pem(path).map_err(|error| unusable(path, &error))
+}
+
+/// A PEM file without the byte order marks of the files that it was joined from: each would hide the line `-----BEGIN` behind it.
+///
+/// # Errors
+/// It can't be read.
+pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
+    Ok(String::from_utf8_lossy(&std::fs::read(path)?).replace('\u{feff}', "").into_bytes())
 }
 
 fn certificates_of_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let pem = std::fs::read(path).map_err(|error| unusable(path, &error))?;
+    let pem = read_pem(path).map_err(|error| unusable(path, &error))?;
     CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(|error| unusable(path, &error))
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use kvstore_client::Client;
+use kvstore_client::{Client, Retries};
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
@@ -123,7 +123,10 @@ impl Deployment {
     }
 
     fn clients(&self) -> anyhow::Result<Vec<Client>> {
-        [1, 2].into_iter().map(|node| Ok(Client::new(&format!("http://127.0.0.1:{}", self.port + node), None)?)).collect()
+        [1, 2]
+            .into_iter()
+            .map(|node| Ok(Client::new(&format!("http://127.0.0.1:{}", self.port + node), None)?.with_retries(Retries::KeyedWrites)))
+            .collect()
     }
 
     /// Runs the script, and returns its output.

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use kvstore_client::Client;
+use kvstore_client::{Client, Retries};
 use kvstore_testkit::{Launch, Process};
 use tokio::net::TcpStream;
 
@@ -22,7 +22,7 @@ impl Server {
         let mut process = launch.start()?;
         let listens = || async { TcpStream::connect((Ipv4Addr::LOCALHOST, launch.port())).await.is_ok() };
         let started_in = process.wait_ready(listens).await?;
-        Ok(Server { process, client: Client::new(&launch.url(), None)?, started_in })
+        Ok(Server { process, client: Client::new(&launch.url(), None)?.with_retries(Retries::KeyedWrites), started_in })
     }
 
     /// Sends SIGKILL and waits for the exit.

@@ -3,4 +3,5 @@
 mod earlier;
 mod outcomes;
 mod paths;
+mod retries;
 mod scripted;

@@ -1,7 +1,7 @@
 //! What an error says of a write.
 
 use bytes::Bytes;
-use kvstore_client::{Client, ClientError, DeleteOptions, PutOptions, WriteOutcome};
+use kvstore_client::{Client, ClientError, DeleteOptions, PutOptions, Retries, WriteOutcome};
 use kvstore_types::{IdempotencyKey, Key};
 
 use crate::scripted::{Step, answer, problem, serve};
@@ -10,7 +10,7 @@ const ENTRY: &str = r#"{"key":"k","value":"v","version":1,"revision":7,"created_
 
 async fn put_error(step: Step) -> ClientError {
     let (url, served) = serve(vec![step]).await;
-    let client = Client::new(&url, None).expect("an address");
+    let client = Client::new(&url, None).expect("an address").with_retries(Retries::KeyedWrites);
     let error = client.put(&key(), Bytes::from("v"), &PutOptions::default()).await.expect_err("the put must fail");
     assert_eq!(served.await.expect("served").len(), 1, "a write without an idempotency key was sent again");
     error
@@ -108,7 +108,7 @@ async fn an_interrupted_attempt_is_not_forgotten_when_the_last_one_was_not_appli
     let mut steps = vec![Step::Close];
     steps.extend(vec![problem(503, r#","outcome":"not_applied""#); 4]);
     let (url, served) = serve(steps).await;
-    let client = Client::new(&url, None).expect("an address");
+    let client = Client::new(&url, None).expect("an address").with_retries(Retries::AtMost(4));
     let idempotency = Some(IdempotencyKey::new("once").expect("a key"));
     let error = client.delete(&key(), &DeleteOptions { idempotency, ..DeleteOptions::default() }).await.expect_err("never stored");
     assert_eq!(error.outcome(), WriteOutcome::Unknown, "the first attempt may have been applied: {error}");

@@ -1,4 +1,4 @@
-//! `--url`, `--token` and `--timeout`, and messages for connection errors.
+//! `--url`, `--token`, `--timeout` and `--retries`, and messages for connection errors.
 
 use std::{
     future::Future,
@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use kvstore_client::{Client, ClientError, ClientOptions, HttpsProxy, WriteOutcome};
+use kvstore_client::{Client, ClientError, ClientOptions, HttpsProxy, Retries, WriteOutcome};
 use kvstore_types::{IdempotencyKey, Key, limits};
 
 use crate::{
@@ -33,9 +33,13 @@ pub(crate) struct Server {
     #[arg(long, env = "KVSTORE_CA_FILE", value_name = "FILE")]
     ca_file: Option<PathBuf>,
 
-    /// Give up on a request when the server has been silent for so long
+    /// Give up on a request when the server has been silent, or has put it off, for so long
     #[arg(long, value_name = "SECONDS", default_value_t = limits::CLIENT_READ_MS_MAX / 1_000, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     timeout: u64,
+
+    /// Repeat a request so often at most after a lost connection, 502, 503 or 504; with 0 not after 429 either [default: until --timeout]
+    #[arg(long, env = "KVSTORE_RETRIES", value_name = "COUNT")]
+    retries: Option<u32>,
 }
 
 impl Server {
@@ -46,11 +50,18 @@ impl Server {
             ca_file: self.ca_file.clone(),
             // It is reached by its address, which its certificate may not have.
             certificate: Given::server_in_environment()
-                .filter(|server| server.url == self.url && self.ca_file.is_none())
+                .filter(|server| server.url == self.url)
                 .and_then(|server| server.certificate.clone()),
             proxy: settings::https_proxy().map(|(url, except)| HttpsProxy::new(&url, &except)),
         };
-        Client::with_options(&self.url, &options).map_err(explain)
+        let retries = self.retries.map_or(Retries::UntilTimeout, Retries::AtMost);
+        Ok(Client::with_options(&self.url, &options).map_err(explain)?.with_retries(retries))
+    }
+
+    /// Where the server is the one beside this command: a client that asks it over TLS, with any certificate and without the token.
+    pub(crate) fn unverified_beside(&self) -> Option<Client> {
+        let beside = Given::server_in_environment().filter(|server| server.url == self.url)?;
+        Client::unverified(&beside.url.replacen("http://", "https://", 1), Duration::from_secs(self.timeout)).ok()
     }
 
     /// The certificates that are trusted besides those of this machine, where another store than a kvstore is asked.

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
+use kvstore_client::ClientError;
 use serde_json::Value;
 
 use crate::{
@@ -36,7 +37,7 @@ enum HealthForm {
 
 impl Health {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let health = self.server.client()?.health().await.map_err(explain)?;
+        let health = self.ask().await?;
         match self.output.unwrap_or(if self.verbose || output::to_terminal() { HealthForm::Text } else { HealthForm::Json }) {
             HealthForm::Text if self.verbose => writeln!(io::stdout(), "{}", lines(&health.document))?,
             HealthForm::Text => {
@@ -46,6 +47,19 @@ impl Health {
             HealthForm::Json => output::print_document(&health.document)?,
         }
         Ok(if health.healthy { Exit::Ok } else { Exit::Absent })
+    }
+
+    /// A container's check does not know the flags of its server, nor a certificate that was renewed a moment ago.
+    async fn ask(&self) -> anyhow::Result<kvstore_client::Health> {
+        let error = match self.server.client()?.health().await {
+            Ok(health) => return Ok(health),
+            Err(error) => error,
+        };
+        let is_of_tls = matches!(error, ClientError::Untrusted { .. }) || error.status() == Some(400);
+        match self.server.unverified_beside().filter(|_| is_of_tls) {
+            Some(beside) => beside.health().await.map_err(|_| explain(error)),
+            None => Err(explain(error)),
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     io::{IsTerminal, Read, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use anyhow::{Context, ensure};
@@ -44,7 +44,8 @@ pub(super) struct Put {
     #[arg(long, value_name = "TIME", value_parser = parse_expiry)]
     ttl: Option<Expiry>,
 
-    /// What the value is, such as image/png; application/json stores a JSON document as such
+    /// What the value is, such as image/png; application/json stores a JSON document as such [default: of a picture, or another
+    /// --file that is no text, by its name]
     #[arg(long, value_name = "TYPE", value_parser = parse_media_type)]
     content_type: Option<MediaType>,
 
@@ -62,7 +63,8 @@ impl Put {
         let (condition, idempotency) = (self.conditions.condition(), self.conditions.idempotency());
         let ttl = if let Some(Expiry::Set(ttl)) = self.ttl { ttl } else { None };
         let keeps_expiry = self.ttl == Some(Expiry::Keep);
-        let options = PutOptions { ttl, keeps_expiry, media_type: self.content_type, condition, idempotency };
+        let media_type = self.content_type.or_else(|| media_type_of(self.file.as_deref()?, &value));
+        let options = PutOptions { ttl, keeps_expiry, media_type, condition, idempotency };
         let answer = client.put(&self.key, value, &options).await.map_err(explain_write)?;
         if self.answer.is_json() {
             let entry = Entry { value: None, ..answer.entry };
@@ -107,6 +109,14 @@ fn read_to_end(reader: impl Read) -> anyhow::Result<Bytes> {
         limits::CLIENT_ANSWER_BYTES_MAX
     );
     Ok(bytes.into())
+}
+
+/// The type that a file's name says. Text gets none: it is shown as it is, and a type could make JSON of it, or hide its encoding.
+fn media_type_of(file: &Path, value: &[u8]) -> Option<MediaType> {
+    let guess = mime_guess::from_path(file).first_raw()?;
+    let is_text = str::from_utf8(value).is_ok() && !guess.starts_with("image/") && guess != "application/pdf";
+    let says_nothing = guess.starts_with("text/") || [MediaType::JSON, "application/octet-stream"].contains(&guess);
+    MediaType::new(guess).ok().filter(|_| !is_text && !says_nothing)
 }
 
 fn parse_media_type(text: &str) -> Result<MediaType, String> {

@@ -1,12 +1,9 @@
 //! `kvstore watch`: a line for each change, as it is committed.
 
-use std::{
-    io::{self, Write},
-    time::Duration,
-};
+use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
-use kvstore_client::Change;
+use kvstore_client::{Change, Retries};
 use kvstore_types::{Key, Revision};
 
 use crate::{
@@ -18,9 +15,6 @@ use crate::{
         output,
     },
 };
-
-/// Between two attempts while the server is away.
-const RETRY_WAIT: Duration = Duration::from_secs(1);
 
 /// Print every change as it is made, until it is stopped
 ///
@@ -57,7 +51,8 @@ enum WatchForm {
 
 impl Watch {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let mut changes = self.server.client()?.changes(self.prefix, self.keys_only, None);
+        // Each failure comes here, to be reported; the next call pauses by itself.
+        let mut changes = self.server.client()?.with_retries(Retries::AtMost(0)).changes(self.prefix, self.keys_only, None);
         if self.initial {
             changes = changes.from_beginning();
         }
@@ -83,11 +78,10 @@ impl Watch {
                     out.flush()?;
                 }
                 // Where it never answered, the address is wrong.
-                Err(error) if changes.cursor().is_some() && error.is_retryable() => {
+                Err(error) if (changes.cursor().is_some() || error.status().is_some()) && error.is_retryable() => {
                     if !std::mem::replace(&mut is_away, true) {
                         self.output.notice("disconnected", &format!("{error}; trying again until it answers"))?;
                     }
-                    tokio::time::sleep(RETRY_WAIT).await;
                 }
                 Err(error) if error.status() == Some(410) => {
                     let text = "changes were missed: the server does not keep them any more, or is another one now; list the keys, and watch again";

@@ -7,7 +7,7 @@ use clap::{Arg, Args, Command};
 use super::Settings;
 
 /// What the other verbs read besides the token.
-const CLIENT: &[&str] = &["KVSTORE_URL"];
+const CLIENT: &[&str] = &["KVSTORE_URL", "KVSTORE_RETRIES"];
 
 /// Where a Service is called `kvstore` or `postgres`, Kubernetes gives each pod its address in these, as `tcp://10.96.0.12:8000`.
 const PORTS: &[&str] = &["KVSTORE_PORT", "POSTGRES_PORT"];

@@ -1,7 +1,6 @@
 //! `Identity`: the certificate and the key that a server proves itself by, read from PEM files, and read again on demand.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -15,11 +14,22 @@ use rustls::{
         CertificateDer, PrivateKeyDer,
         pem::{Error as PemError, PemObject},
     },
+    sign::CertifiedKey,
 };
 use x509_cert::{Certificate, der::Decode};
 
+use crate::limits::{CERTIFICATE_WARNING_DAYS, CERTIFICATE_WARNING_LIFE_DIVISOR};
+
 /// What is spoken over TLS (ALPN). Clients that offer none of these are refused.
 const PROTOCOLS: [&[u8]; 2] = [b"http/1.1", b"http/1.0"];
+const DAY_SECONDS: u64 = 86_400;
+
+/// How much of a certificate's life is left, in whole days.
+pub(crate) enum Remaining {
+    Enough { days: u64 },
+    Little { days: u64 },
+    Nothing,
+}
 
 /// A certificate with its key.
 pub(crate) struct Identity {
@@ -31,6 +41,7 @@ pub(crate) struct Identity {
 /// What the files held when they were read last.
 struct Loaded {
     config: Arc<ServerConfig>,
+    begins_at: u64,
     ends_at: u64,
 }
 
@@ -67,6 +78,15 @@ impl Identity {
         self.current.load().ends_at
     }
 
+    /// Whether it is time to replace it.
+    pub(crate) fn remaining(&self) -> Remaining {
+        let Loaded { begins_at, ends_at, .. } = **self.current.load();
+        let Some(left) = ends_at.checked_sub(seconds_now()) else { return Remaining::Nothing };
+        let little = (ends_at.saturating_sub(begins_at) / CERTIFICATE_WARNING_LIFE_DIVISOR).min(CERTIFICATE_WARNING_DAYS * DAY_SECONDS);
+        let days = left / DAY_SECONDS;
+        if left < little { Remaining::Little { days } } else { Remaining::Enough { days } }
+    }
+
     /// The file with the certificate.
     pub(crate) fn file(&self) -> &Path {
         &self.certificate
@@ -76,9 +96,23 @@ impl Identity {
 impl Loaded {
     fn read(certificate: &Path, key: &Path) -> Result<Self, String> {
         let chain = chain_of_file(certificate)?;
-        let ends_at = chain.first().map_or(Err("it holds none".into()), end_of);
-        let ends_at = ends_at.map_err(|reason| format!("the certificate in {} can't be used: {reason}", certificate.display()))?;
+        let life = chain.first().map_or(Err("it holds none".into()), life_of);
+        let (begins_at, ends_at) =
+            life.map_err(|reason| format!("the certificate in {} can't be used: {reason}", certificate.display()))?;
         let secret = key_of_file(key)?;
+        let signer = kvstore_tls::provider().key_provider.load_private_key(secret.clone_key()).map_err(|_| {
+            format!(
+                "the key in {} is damaged, or of a kind that can't be used; give RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519",
+                key.display()
+            )
+        })?;
+        let fits = |other: &CertificateDer<'static>| CertifiedKey::new(vec![other.clone()], Arc::clone(&signer)).keys_match().is_ok();
+        if chain.iter().position(fits).is_some_and(|at| at > 0) {
+            return Err(format!(
+                "the certificates in {} are in the wrong order; put the server's own first, and its authorities behind it",
+                certificate.display()
+            ));
+        }
         let builder = ServerConfig::builder_with_provider(kvstore_tls::provider()).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
         let mut config = builder.with_no_client_auth().with_single_cert(chain, secret).map_err(|error| match error {
@@ -92,13 +126,13 @@ impl Loaded {
         config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
         // Sessions are resumed by what the clients keep, so they take no memory here. The keys of tickets end with the certificate.
         config.ticketer = Ticketer::new().map_err(|error| format!("TLS can't be set up: {error}"))?;
-        Ok(Self { config: Arc::new(config), ends_at })
+        Ok(Self { config: Arc::new(config), begins_at, ends_at })
     }
 }
 
 fn chain_of_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let shown = path.display();
-    let pem = fs::read(path).map_err(|error| format!("the certificate {shown} can't be read: {error}"))?;
+    let pem = kvstore_tls::read_pem(path).map_err(|error| format!("the certificate {shown} can't be read: {error}"))?;
     let chain: Vec<_> = CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<_, _>>()
         .map_err(|error| format!("the certificate in {shown} can't be used: {}", fault(&error)))?;
@@ -110,9 +144,11 @@ fn chain_of_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
 
 fn key_of_file(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let shown = path.display();
-    let pem = fs::read(path).map_err(|error| format!("the key {shown} can't be read: {error}"))?;
+    let pem = kvstore_tls::read_pem(path).map_err(|error| format!("the key {shown} can't be read: {error}"))?;
+    let is_sealed =
+        ["-----BEGIN ENCRYPTED PRIVATE KEY-----", "Proc-Type: 4,ENCRYPTED"].map(|sign| String::from_utf8_lossy(&pem).contains(sign));
     PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
-        PemError::NoItemsFound if String::from_utf8_lossy(&pem).contains("-----BEGIN ENCRYPTED PRIVATE KEY-----") => {
+        _ if is_sealed.contains(&true) => {
             format!("the key in {shown} has a passphrase; write it without one, as `openssl pkey -in {shown} -out new.pem` does")
         }
         PemError::NoItemsFound => format!("{shown} holds no key; give a PEM file with a line -----BEGIN PRIVATE KEY-----"),
@@ -134,8 +170,8 @@ pub(super) fn seconds_now() -> u64 {
     SystemClock::default().wall().whole_seconds().try_into().unwrap_or_default()
 }
 
-/// When a certificate ends, in seconds since 1970.
-fn end_of(certificate: &CertificateDer<'static>) -> Result<u64, String> {
-    let parsed = Certificate::from_der(certificate).map_err(|error| error.to_string())?;
-    Ok(parsed.tbs_certificate.validity.not_after.to_unix_duration().as_secs())
+/// When a certificate begins and ends, in seconds since 1970.
+fn life_of(certificate: &CertificateDer<'static>) -> Result<(u64, u64), String> {
+    let validity = Certificate::from_der(certificate).map_err(|error| error.to_string())?.tbs_certificate.validity;
+    Ok((validity.not_before.to_unix_duration().as_secs(), validity.not_after.to_unix_duration().as_secs()))
 }

@@ -39,14 +39,17 @@ pub(crate) struct SelfSigned {
 impl SelfSigned {
     /// The certificate in a folder. It is made where there is none, or none that can be used for these names for a while.
     ///
+    /// A new one has the name of the host too. Another host name is no reason for a new one: each container has its own.
+    ///
     /// # Errors
     /// One sentence: it can't be made, or not be written.
-    pub(crate) fn in_folder(folder: &Path, names: &[String]) -> Result<Self, String> {
+    pub(crate) fn in_folder(folder: &Path, names: &[String], host: Option<String>) -> Result<Self, String> {
         let (certificate, key) = (folder.join(CERTIFICATE), folder.join("key.pem"));
         let is_new = !can_be_used(&certificate, &key, names);
         if is_new {
             let unwritten = |error: io::Error| format!("the self-signed certificate can't be written to {}: {error}", folder.display());
-            let (certificate_pem, key_pem) = make(names).map_err(|error| format!("a self-signed certificate can't be made: {error}"))?;
+            let (certificate_pem, key_pem) =
+                make(&[names, host.as_slice()].concat()).map_err(|error| format!("a self-signed certificate can't be made: {error}"))?;
             DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(unwritten)?;
             // The key first: a certificate that is there has one that is whole.
             write_private(&key, &key_pem).and_then(|()| write_private(&certificate, &certificate_pem)).map_err(unwritten)?;
@@ -87,4 +90,18 @@ fn write_private(path: &Path, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(part, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each container has a host name of its own, and clients that had the old file refused the new one.
+    #[test]
+    fn another_host_name_keeps_the_certificate_and_another_address_does_not() {
+        let dir = tempfile::TempDir::new().expect("a folder");
+        let is_new =
+            |address: &str, host: &str| SelfSigned::in_folder(dir.path(), &[address.into()], Some(host.into())).expect("files").is_new;
+        assert_eq!([is_new("10.0.0.1", "first"), is_new("10.0.0.1", "second"), is_new("10.0.0.2", "second")], [true, false, true]);
+    }
 }

@@ -6,18 +6,15 @@ use std::{
 };
 
 use clap::Args;
-use kvstore_client::ClientError;
+use kvstore_client::{Backoff, Client, ClientError, Retries};
 use parking_lot::Mutex;
 
-use crate::{
-    limits::{TRANSFER_RETRY_SECONDS_DEFAULT, TRANSFER_RETRY_WAIT_MS_MAX, TRANSFER_RETRY_WAIT_MS_MIN},
-    terminal::progress::Teller,
-};
+use crate::{limits::TRANSFER_RETRY_SECONDS_DEFAULT, terminal::progress::Teller};
 
 /// How long a transfer waits for its server.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct RetryArgs {
-    /// Seconds for which a server that went away is waited for
+    /// Seconds for which a server that went away, or asks to come later, is waited for
     #[arg(long, value_name = "SECONDS", default_value_t = TRANSFER_RETRY_SECONDS_DEFAULT)]
     retry_for: u64,
 }
@@ -36,41 +33,44 @@ struct Inner {
 
 #[derive(Default)]
 struct OutageState {
-    /// It took a request once: that it can't be reached now is an outage, and not a wrong address.
-    reached: bool,
+    /// The first failure since the last success.
     since: Option<Instant>,
+    is_reported: bool,
+    /// A rate limit comes again and again, and is reported once.
+    is_limit_reported: bool,
 }
 
 impl Outage {
-    pub(crate) fn new(patience: RetryArgs, teller: Teller) -> Self {
+    /// For a server that has answered before. Gives the client to use: it leaves all repeats to this.
+    pub(crate) fn new(client: Client, patience: RetryArgs, teller: Teller) -> (Self, Client) {
         let wait_for = Duration::from_secs(patience.retry_for);
-        Self { inner: Arc::new(Inner { wait_for, teller, state: Mutex::default() }) }
+        (Self { inner: Arc::new(Inner { wait_for, teller, state: Mutex::default() }) }, client.with_retries(Retries::AtMost(0)))
     }
 
     /// A request was answered.
     pub(crate) fn is_over(&self) {
         let mut state = self.inner.state.lock();
-        state.reached = true;
-        if state.since.take().is_some() {
+        state.since = None;
+        if std::mem::take(&mut state.is_reported) {
             self.inner.teller.say("the server answers again");
         }
     }
 
-    /// A request failed for the `attempt`-th time: how long to wait before it is sent again, or `None` where that is of no use.
-    pub(crate) fn wait(&self, error: &ClientError, attempt: u32) -> Option<Duration> {
-        let mut state = self.inner.state.lock();
-        // It may have ended before its first answer was read.
-        state.reached |= matches!(error, ClientError::Interrupted { .. });
-        if !error.is_retryable() || (!state.reached && matches!(error, ClientError::Connect { .. })) {
+    /// A request failed: how long to wait before it is sent again, or `None` where that is of no use.
+    pub(crate) fn wait(&self, error: &ClientError, backoff: &mut Backoff) -> Option<Duration> {
+        if !error.is_retryable() {
             return None;
         }
-        let began = state.since.is_none();
+        let mut state = self.inner.state.lock();
         let since = *state.since.get_or_insert_with(Instant::now);
-        let left = self.inner.wait_for.checked_sub(since.elapsed()).filter(|left| !left.is_zero())?;
-        if began {
+        let left = self.inner.wait_for.checked_sub(since.elapsed()).filter(|left| *left > error.retry_after().unwrap_or_default())?;
+        if error.status() == Some(429) {
+            if !std::mem::replace(&mut state.is_limit_reported, true) {
+                self.inner.teller.say(&format!("{error}; going on more slowly"));
+            }
+        } else if !std::mem::replace(&mut state.is_reported, true) {
             self.inner.teller.say(&format!("{error}; trying again for up to {} s", self.inner.wait_for.as_secs()));
         }
-        let wait = Duration::from_millis(TRANSFER_RETRY_WAIT_MS_MIN) * 2_u32.saturating_pow(attempt.saturating_sub(1).min(10));
-        Some(wait.min(Duration::from_millis(TRANSFER_RETRY_WAIT_MS_MAX)).min(left))
+        Some(backoff.after(error).min(left))
     }
 }

@@ -69,7 +69,7 @@ fn a_redis_is_trusted_by_the_certificates_of_ca_file() {
     server.stop();
 }
 
-/// A proxy that connects to whatever it is asked for, and gives the head of each request.
+/// A proxy that connects to the port that it is asked for on loopback, and gives the head of each request.
 fn connecting_proxy() -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -90,7 +90,7 @@ fn connect(mut client: TcpStream, heads: &mpsc::Sender<String>) -> io::Result<()
     let target = head.split(' ').nth(1).unwrap_or_default().to_owned();
     // The test may have ended.
     let _ = heads.send(head);
-    let server = TcpStream::connect(target)?;
+    let server = TcpStream::connect(target.replace("kv.test", "localhost"))?;
     client.write_all(b"HTTP/1.1 200 Connected\r\n\r\n")?;
     let (mut to_server, mut from_server) = (server.try_clone()?, server);
     let answers = thread::spawn(move || io::copy(&mut from_server, &mut client).and_then(|_| client.shutdown(Shutdown::Both)));
@@ -105,23 +105,30 @@ fn the_proxy_of_the_environment_is_used_as_curl_uses_it() {
     let dir = TempDir::new().expect("a folder");
     let server = Server::start(&dir.path().join("data"), &[]);
     let authority = Authority::new().expect("an authority");
-    let nginx = Nginx::start(&server.url, &authority.issue(&["localhost"]).expect("a certificate")).expect("nginx");
+    let nginx = Nginx::start(&server.url, &authority.issue(&["localhost", "kv.test"]).expect("a certificate")).expect("nginx");
     let (proxy, asked) = connecting_proxy();
     let put = |url: &str, environment: &[(&str, &str)]| {
         let mut command = kvstore(&["put", "k", "v", "--token", "secret", "--url", url]);
         command.env("KVSTORE_CA_FILE", authority.file()).envs(environment.iter().copied());
         run(command, b"")
     };
-    let (url, with_scheme) = (nginx.url(), format!("http://ann:pass@{proxy}"));
+    let (url, with_scheme) = (nginx.url().replace("localhost", "kv.test"), format!("http://ann:pass@{proxy}"));
     for environment in [[("HTTPS_PROXY", &*proxy), ("NO_PROXY", "other")], [("https_proxy", &*with_scheme), ("HTTPS_PROXY", "wrong:1")]] {
         expect_exit(&put(&url, &environment), 0);
         let head = asked.try_recv().expect("the proxy was asked").to_lowercase();
-        assert!(head.starts_with("connect localhost:") && !head.contains("secret"), "{head}");
+        assert!(head.starts_with("connect kv.test:") && !head.contains("secret"), "{head}");
         assert_eq!(head.contains("proxy-authorization: basic "), environment[0].1.contains("pass"), "{head}");
     }
-    for (url, no_proxy) in [(&url, "localhost"), (&url, "*"), (&server.url, "")] {
-        expect_exit(&put(url, &[("HTTPS_PROXY", &*proxy), ("no_proxy", no_proxy)]), 0);
-        assert!(asked.try_recv().is_err(), "the proxy was asked for {url} without {no_proxy:?}");
+    for url in [&nginx.url(), &server.url] {
+        expect_exit(&put(url, &[("HTTPS_PROXY", &*proxy)]), 0);
+        assert!(asked.try_recv().is_err(), "the proxy was asked for {url}, which is on loopback");
+    }
+    // A put without a value ends before it connects, and after it has chosen its proxy.
+    for (no_proxy, part) in [("other", "socks5:// is not spoken"), ("kv.test", "no value"), ("*", "no value")] {
+        let mut command = kvstore(&["put", "k", "--url", &url]);
+        command.env("HTTPS_PROXY", format!("socks5://{proxy}")).env("no_proxy", no_proxy);
+        let said = text(&run(command, b"").stderr);
+        assert!(said.contains(part), "without {no_proxy}: {said}");
     }
     let nothing = format!("127.0.0.1:{}", free_port().expect("a port"));
     let refused = put(&url, &[("https_proxy", &format!("http://ann:pass@{nothing}"))]);

@@ -122,6 +122,26 @@ fn a_redis_without_strings_is_imported() {
     server.stop();
 }
 
+/// A part of a cluster's keys was imported, with exit code 0.
+#[test]
+fn one_node_of_a_cluster_is_said_to_be_a_part() {
+    let (server, dir) = server();
+    let (port, bus) = (free_port(), free_port().to_string());
+    let folder = dir.path().to_str().expect("UTF-8");
+    let arguments =
+        ["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir", folder, "--cluster-enabled", "yes", "--cluster-port", &bus];
+    let _node = Other::start("redis-server", &arguments);
+    eventually("the Redis answers", || text(&redis_cli(port, &["PING"], b"")) == "PONG\n");
+    let import = || server.client(&["import", "--from-redis", &format!("redis://127.0.0.1:{port}")], b"");
+    let output = import();
+    expect_exit(&output, 2);
+    assert!(text(&output.stderr).contains("import from each of the masters"), "{}", text(&output.stderr));
+    // The only master has all keys.
+    redis_cli(port, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"], b"");
+    eventually("the node is the whole cluster", || import().status.success());
+    server.stop();
+}
+
 fn etcdctl(endpoint: &str, arguments: &[&str], stdin: &[u8]) -> Vec<u8> {
     let mut command = Command::new("etcdctl");
     command.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]).args(arguments);

@@ -59,7 +59,11 @@ fn key(name: &str) -> Key {
 
 /// Writes keys of its own, reads each back through the next node, and counts a key up that all tasks count.
 async fn write_and_count(task: usize, urls: Vec<String>) -> Told {
-    let client = |node: usize| Client::new(urls.get(node % urls.len()).expect("a node"), None).expect("a client");
+    let client = |node: usize| {
+        Client::new(urls.get(node % urls.len()).expect("a node"), None)
+            .expect("a client")
+            .with_retries(kvstore_client::Retries::KeyedWrites)
+    };
     let (here, there) = (client(task), client(task + 1));
     let mut told = Told { own: Vec::new(), counted: 0 };
     for round in 0..ROUNDS {
@@ -87,7 +91,7 @@ async fn write_and_count(task: usize, urls: Vec<String>) -> Told {
 
 /// Every answer is one that is allowed, and nothing that was acknowledged is lost.
 async fn hold_to_their_answers(urls: Vec<String>) {
-    let last = Client::new(urls.last().expect("a node"), None).expect("a client");
+    let last = Client::new(urls.last().expect("a node"), None).expect("a client").with_retries(kvstore_client::Retries::KeyedWrites);
     last.put(&key("count"), Bytes::from_static(b"0"), &PutOptions::default()).await.expect("an answer");
     let tasks: Vec<_> = (0..TASKS).map(|task| tokio::spawn(write_and_count(task, urls.clone()))).collect();
     let mut counted = 0;

@@ -59,7 +59,7 @@ impl Example {
 
     /// A client of the proxy (0), or of a node.
     pub(crate) fn client(&self, node: u16) -> Client {
-        Client::new(&self.url(node), None).expect("a client")
+        Client::new(&self.url(node), None).expect("a client").with_retries(kvstore_client::Retries::KeyedWrites)
     }
 
     pub(crate) fn url(&self, node: u16) -> String {

@@ -25,6 +25,8 @@ const BINARY: &str = env!("CARGO_BIN_EXE_kvstore");
 pub(crate) fn kvstore(arguments: &[&str]) -> Command {
     let mut command = Command::new(BINARY);
     command.args(arguments).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    // A refusal is seen at once, and not after the time-out; `retries.rs` tests the default.
+    command.env("KVSTORE_RETRIES", "0");
     command
 }
 

@@ -8,8 +8,10 @@ use std::{
     process::{Command, Output},
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     thread,
+    time::{Duration, UNIX_EPOCH},
 };
 
+use kvstore_storage::{Clock, SystemClock};
 use kvstore_testkit::{Authority, free_port};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustix::process::Signal;
@@ -214,10 +216,15 @@ fn files_that_cannot_be_used_are_named_with_the_cure() {
 #[test]
 fn a_certificate_that_ends_is_warned_about() {
     let files = Files::new();
-    let mut soon = Command::new("openssl");
-    soon.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost", "-days", "3", "-keyout"]);
-    soon.arg(&files.key).arg("-out").arg(&files.certificate);
-    expect_exit(&run(soon, b""), 0);
+    let write = |parameters: &CertificateParams| {
+        let key = KeyPair::generate().expect("a key");
+        fs::write(&files.certificate, parameters.self_signed(&key).expect("a certificate").pem()).expect("a file");
+        fs::write(&files.key, key.serialize_pem()).expect("a file");
+    };
+    let mut parameters = CertificateParams::new(["localhost".to_owned()]).expect("a name");
+    let now = Duration::from_secs(SystemClock::default().wall().whole_seconds().unsigned_abs());
+    parameters.not_after = (UNIX_EPOCH + now + Duration::from_secs(3 * 86_400)).into();
+    write(&parameters);
     for (warning, level) in [("the TLS certificate ends soon", "WARNING"), ("the TLS certificate has expired", "PROBLEM")] {
         let server = files.serve(&[]);
         server.wait_for(warning);
@@ -226,12 +233,8 @@ fn a_certificate_that_ends_is_warned_about() {
         doctor.arg(files.path("data")).arg("--tls-cert").arg(&files.certificate).arg("--tls-key").arg(&files.key);
         let said = text(&run(doctor, b"").stdout);
         assert!(said.lines().any(|line| line.starts_with(level) && line.contains(" tls ")), "{said}");
-        // openssl makes none that has expired.
-        let mut parameters = CertificateParams::new(["localhost".to_owned()]).expect("a name");
         parameters.not_after = date_time_ymd(2001, 1, 1);
-        let key = KeyPair::generate().expect("a key");
-        fs::write(&files.certificate, parameters.self_signed(&key).expect("a certificate").pem()).expect("a file");
-        fs::write(&files.key, key.serialize_pem()).expect("a file");
+        write(&parameters);
     }
 }
 

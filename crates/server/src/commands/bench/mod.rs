@@ -143,7 +143,9 @@ impl Bench {
         let records = Arc::new(Records::new(&self.prefix, self.records, self.value_bytes as usize, self.seed));
         self.prepare(&client, &records).await?;
         // Each connection has a client of its own, whose pool then holds one connection.
-        let clients = (0..self.connections).map(|_| self.server.client()).collect::<anyhow::Result<_>>()?;
+        // A repeat would hide a failure in a latency.
+        let unrepeating = |_| Ok(self.server.client()?.with_retries(kvstore_client::Retries::AtMost(0)));
+        let clients = (0..self.connections).map(unrepeating).collect::<anyhow::Result<_>>()?;
         let signals = Signals::register().context("signals can't be caught")?;
         let mut session = Session { signals, stop: CancellationToken::new(), left: false, client, clients, records };
         let measured = self.measure(&mut session).await;

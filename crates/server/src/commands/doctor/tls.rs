@@ -2,9 +2,8 @@
 
 use super::diagnosis::Diagnosis;
 use crate::{
-    limits::CERTIFICATE_WARNING_DAYS,
     settings::Settings,
-    tls::{Identity, days_left},
+    tls::{Identity, Remaining},
 };
 
 const CHECK: &str = "tls";
@@ -13,12 +12,12 @@ const CHECK: &str = "tls";
 pub(super) fn look(settings: &Settings) -> Option<Diagnosis> {
     let (certificate, key) = settings.certificate()?;
     let shown = certificate.display();
-    Some(match Identity::read(certificate, key).map(|identity| days_left(identity.ends_at())) {
+    Some(match Identity::read(certificate, key).map(|identity| identity.remaining()) {
         Err(reason) => Diagnosis::problem(CHECK, reason, "give a certificate with --tls-cert, and its key with --tls-key"),
-        Ok(None) => Diagnosis::problem(CHECK, format!("the certificate {shown} has expired"), "replace it, then send the server SIGHUP"),
-        Ok(Some(days)) if days < CERTIFICATE_WARNING_DAYS => {
-            Diagnosis::warning(CHECK, format!("the certificate {shown} ends in {days} days"), "replace it, then send the server SIGHUP")
+        Ok(Remaining::Nothing) => Diagnosis::problem(CHECK, format!("the certificate {shown} has expired"), "replace it"),
+        Ok(Remaining::Little { days }) => Diagnosis::warning(CHECK, format!("the certificate {shown} ends in {days} days"), "replace it"),
+        Ok(Remaining::Enough { days }) => {
+            Diagnosis::ok(CHECK, format!("the certificate {shown} fits its key, and is valid for {days} days"))
         }
-        Ok(Some(days)) => Diagnosis::ok(CHECK, format!("the certificate {shown} fits its key, and is valid for {days} days")),
     })
 }

@@ -141,8 +141,9 @@ impl Export {
         }
         let progress = Progress::start(self.shown(), Items::Entries, Total::Unknown, reached.amount());
         let reached = Arc::new(Mutex::new(reached));
-        let query = PageQuery { start: self.start.clone(), end: self.end.clone(), after, prefix: self.prefix.clone(), ..PageQuery::default() };
-        let outage = Outage::new(self.patience, progress.teller());
+        let query =
+            PageQuery { start: self.start.clone(), end: self.end.clone(), after, prefix: self.prefix.clone(), ..PageQuery::default() };
+        let (outage, client) = Outage::new(client, self.patience, progress.teller());
         let part = part.map(Arc::new);
         let mut transfer = Transfer::new(client, query, outage, progress, Arc::clone(&reached), part.clone());
         let ended = self.write(&mut transfer, target, reached).await;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::Context;
-use kvstore_client::{Client, PageQuery, Pages, RawPage};
+use kvstore_client::{Backoff, Client, PageQuery, Pages, RawPage};
 use kvstore_types::limits::PAGE_ENTRIES_MAX;
 use parking_lot::Mutex;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -133,18 +133,17 @@ impl Watch {
 
 /// The next page, waited for while the server is away.
 async fn next_page(pages: &mut Pages, outage: &Outage) -> anyhow::Result<Option<RawPage>> {
-    let mut attempt = 1;
+    let mut backoff = Backoff::default();
     loop {
         match pages.next_raw().await {
             Ok(page) => {
                 outage.is_over();
                 return Ok(page);
             }
-            Err(error) => match outage.wait(&error, attempt) {
+            Err(error) => match outage.wait(&error, &mut backoff) {
                 Some(wait) => tokio::time::sleep(wait).await,
                 None => return Err(explain(error)),
             },
         }
-        attempt += 1;
     }
 }

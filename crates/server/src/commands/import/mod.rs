@@ -166,7 +166,7 @@ impl Import {
         }
         let mut batcher = self.batcher(to, on_fault, &read);
         batcher.resume(state.offset(), state.read());
-        let outage = Outage::new(self.patience, progress.teller());
+        let (outage, client) = Outage::new(client, self.patience, progress.teller());
         let mut pump = Pump::new(client, outage, on_fault, state, file.clone(), progress);
         source.start(self.with_metadata, self.rows.clone(), batcher)?;
         let ending = pump.run(from).await;
@@ -204,7 +204,8 @@ impl Import {
             }
             (None, Some(file)) => {
                 let mut input = Input::open(file)?;
-                let form = form_of(&mut input, file, self.format, &self.rows).map_err(|error| anyhow!("{error:#}; nothing is stored; importing again is safe"))?;
+                let form = form_of(&mut input, file, self.format, &self.rows)
+                    .map_err(|error| anyhow!("{error:#}; nothing is stored; importing again is safe"))?;
                 Ok(Source::Input(Box::new(input), form))
             }
             (None, None) => Err(anyhow!("name a file, `-` for stdin, or --from-redis URL")),

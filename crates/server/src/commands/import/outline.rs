@@ -28,8 +28,20 @@ const OF_ITEMS: [&str; 20] = [
 ];
 const OF_ETCD: [&str; 4] = ["header", "kvs", "count", "more"];
 /// What APIs put beside the rows of a page, in small letters and without underscores.
-const OF_PAGES: [&str; 12] =
-    ["page", "perpage", "count", "total", "totalitems", "totalcount", "totalrows", "offset", "hasmore", "next", "nextcursor", "nextpagetoken"];
+const OF_PAGES: [&str; 12] = [
+    "page",
+    "perpage",
+    "count",
+    "total",
+    "totalitems",
+    "totalcount",
+    "totalrows",
+    "offset",
+    "hasmore",
+    "next",
+    "nextcursor",
+    "nextpagetoken",
+];
 
 #[derive(Debug, Default)]
 pub(super) struct Outline {

@@ -167,7 +167,8 @@ impl Source {
         let with_keys = info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys=")?.0.parse::<i64>().ok());
         let others: Vec<_> = with_keys.filter(|database| *database != self.database).map(|database| database.to_string()).collect();
         let (one, listed) = (self.database, others.join(", "));
-        (!others.is_empty()).then(|| format!("only database {one} was imported; there are keys in {listed} too: name one at the end of the URL"))
+        (!others.is_empty())
+            .then(|| format!("only database {one} was imported; there are keys in {listed} too: name one at the end of the URL"))
     }
 
     fn fetch(&mut self, texts: Vec<Text>) -> anyhow::Result<Vec<(Text, Option<Vec<u8>>)>> {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::anyhow;
-use kvstore_client::{Client, ClientError, EncodedItems, Problem, WriteOutcome};
+use kvstore_client::{Backoff, Client, ClientError, EncodedItems, Problem, WriteOutcome};
 use kvstore_types::{IdempotencyKey, Revision};
 use tokio_util::sync::CancellationToken;
 
@@ -96,7 +96,7 @@ impl Sender {
 
     /// What the server said in the end; `None` where the import was stopped before.
     async fn send_patiently(&self, items: &EncodedItems, key: &str) -> Option<Result<(), ClientError>> {
-        let mut attempt = 1;
+        let (mut backoff, mut uncertain) = (Backoff::default(), None);
         loop {
             let error = match self.send_once(items, key).await {
                 Ok(()) => {
@@ -105,8 +105,13 @@ impl Sender {
                 }
                 Err(error) => error,
             };
-            let Some(wait) = self.outage.wait(&error, attempt) else { return Some(Err(error)) };
-            attempt += 1;
+            let Some(wait) = self.outage.wait(&error, &mut backoff) else {
+                // That the last attempt was not applied says nothing of an earlier one that may have been.
+                return Some(Err(uncertain.filter(|_| error.is_retryable()).unwrap_or(error)));
+            };
+            if error.outcome() == WriteOutcome::Unknown {
+                uncertain = Some(error);
+            }
             tokio::select! {
                 () = self.stop.cancelled() => return None,
                 () = tokio::time::sleep(wait) => {}

@@ -64,10 +64,11 @@ pub(crate) fn is_amount(text: &str) -> bool {
 
 /// Whether every spreadsheet saves this number of JSON with the same digits.
 pub(crate) fn is_plain(number: &str) -> bool {
+    let ends_in_zero = number.contains('.') && number.ends_with('0');
     digits(number) <= PLAIN_DIGITS_MAX
         && number != "-0"
         && !number.contains(['e', 'E'])
-        && !(number.contains('.') && number.ends_with('0'))
+        && !ends_in_zero
         && !number.trim_start_matches('-').starts_with("0.0000")
         && !is_ambiguous(number)
 }

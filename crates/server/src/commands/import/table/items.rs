@@ -60,7 +60,8 @@ impl<'a> Layout<'a> {
     pub(super) fn new(header: &'a Header, prefix: &'a str, numbers: &[String], decimal: Decimal) -> anyhow::Result<Self> {
         header.check()?;
         ensure!(numbers.is_empty() || header.kind == TableKind::Rows, "an export knows its numbers; leave out --numbers");
-        let number = |name: &String| header.position(name.trim()).with_context(|| format!("the table has no column {name:?} for --numbers"));
+        let number =
+            |name: &String| header.position(name.trim()).with_context(|| format!("the table has no column {name:?} for --numbers"));
         let numbers = numbers.iter().map(number).collect::<anyhow::Result<Vec<_>>>()?;
         let own = ["value", "encoding", "content_type", "ttl", "expires_at", "guard"].map(|name| match header.kind {
             TableKind::Entries => header.position(name),
@@ -118,7 +119,9 @@ impl<'a> Layout<'a> {
             return fault("the key is empty");
         }
         if self.header.kind == TableKind::Rows && is_shortened(key) {
-            return fault(&format!("{key} is a number whose last digits a spreadsheet has dropped; format the column as text, and save again"));
+            return fault(&format!(
+                "{key} is a number whose last digits a spreadsheet has dropped; format the column as text, and save again"
+            ));
         }
         Ok(format!("{}{key}", self.prefix))
     }
