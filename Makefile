@@ -6,7 +6,7 @@ RELEASE := cargo build --release --locked
 BIN := $(or $(CARGO_TARGET_DIR),target)/release
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test build tools package run test lint fmt docs bench bench-large torture torture-cluster torture-postgres test-upgrade test-ha models fuzz-api
+.PHONY: help deps deps-test build tools package run test lint fmt docs bench bench-large torture torture-cluster torture-postgres test-upgrade test-ha test-spreadsheet models fuzz-api
 
 help: ## Show the commands
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -75,6 +75,11 @@ test-upgrade: deps-test ## A cluster of an earlier commit is upgraded node by no
 
 test-ha: tools ## 10 failovers of PostgreSQL under Patroni
 	$(BIN)/kvstore-torture ha --failovers 10
+
+test-spreadsheet: deps ## Have LibreOffice open and save exports, and renew the fixtures that make test imports
+	scripts/install-deps.sh spreadsheet
+	cargo test --locked -p kvstore --test it spreadsheet:: -- --ignored
+	cargo test --locked -p kvstore --test it spreadsheet::
 
 models: deps ## Check the models of protocols within wider bounds than make test
 	cargo test --locked -p kvstore-models -- --ignored --nocapture --test-threads 1

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Installs what building, testing and measuring need from Debian's archive, and only what is missing.
-# Usage: scripts/install-deps.sh [build|package|test]
+# Usage: scripts/install-deps.sh [build|package|test|spreadsheet]
 #   build   compilers and libclang: enough for `make run`
 #   package the same, and what makes a Debian package
 #   test    all of these, and what the tests, the benchmark and the torture run use
+#   spreadsheet  LibreOffice, for `make test-spreadsheet`
 set -euo pipefail
 
 what=${1:-build}
@@ -15,6 +16,10 @@ fi
 if [ "$what" = test ]; then
     packages+=(postgresql pgbouncer patroni python3-etcd haproxy nginx redis-server redis-tools etcd-server etcd-client strace e2fsprogs util-linux procps
         nodejs apt prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container debootstrap)
+fi
+
+if [ "$what" = spreadsheet ]; then
+    packages=(libreoffice-calc-nogui)
 fi
 
 say() { printf '== %s\n' "$*" >&2; }

@@ -3,6 +3,8 @@ x-node: &node
   image: kvstore
   depends_on: [postgres, redis]
   restart: unless-stopped
+  # A node drains for 10 s, and then waits for the database; Docker would kill it after 10.
+  stop_grace_period: 25s
   environment: &environment
     KVSTORE_STORAGE: postgres
     KVSTORE_LISTEN: 0.0.0.0:8000

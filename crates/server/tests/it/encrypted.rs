@@ -103,7 +103,7 @@ fn connect(mut client: TcpStream, heads: &mpsc::Sender<String>) -> io::Result<()
 #[test]
 fn the_proxy_of_the_environment_is_used_as_curl_uses_it() {
     let dir = TempDir::new().expect("a folder");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = Server::start(&dir.path().join("data"), &["--allowed-hosts", "kv.test,localhost,127.0.0.1"]);
     let authority = Authority::new().expect("an authority");
     let nginx = Nginx::start(&server.url, &authority.issue(&["localhost", "kv.test"]).expect("a certificate")).expect("nginx");
     let (proxy, asked) = connecting_proxy();

@@ -113,11 +113,13 @@ fn a_line_of_a_hundred_megabytes_is_refused_in_bounded_memory() {
         });
         let watcher = std::thread::spawn(move || {
             let mut peak_kib = 0;
-            while let Some(line) = std::fs::read_to_string(&status)
-                .ok()
-                .and_then(|text| text.lines().find_map(|line| line.strip_prefix("VmHWM:").map(str::to_owned)))
+            let kib =
+                |text: &str, name| text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok());
+            // Without the pages of the program's file, which depend on how it was compiled.
+            while let Some(own) =
+                std::fs::read_to_string(&status).ok().and_then(|text| kib(&text, "VmHWM:")?.checked_sub(kib(&text, "RssFile:")?))
             {
-                peak_kib = line.split_whitespace().find_map(|word| word.parse().ok()).unwrap_or(peak_kib);
+                peak_kib = own.max(peak_kib);
                 std::thread::park_timeout(std::time::Duration::from_millis(1));
             }
             peak_kib
@@ -128,7 +130,7 @@ fn a_line_of_a_hundred_megabytes_is_refused_in_bounded_memory() {
         expect_exit(&output, code);
         let said = text(&output.stderr);
         assert!(said.contains("line 3: it is longer than 67108864 bytes") && said.contains("--max-body-bytes allow it"), "{said}");
-        assert!((1..100 << 10).contains(&peak_kib), "{arguments:?} took {peak_kib} KiB");
+        assert!((1..90 << 10).contains(&peak_kib), "{arguments:?} took {peak_kib} KiB");
     }
     assert_eq!(keys(&server), "a\nafter\nb\n");
     server.stop();

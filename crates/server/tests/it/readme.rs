@@ -285,6 +285,11 @@ fn the_page_on_moving_data_does_what_it_says() {
 }
 
 #[test]
+fn the_page_on_tables_does_what_it_says() {
+    holds("docs/tables.md", true, 2, 0);
+}
+
+#[test]
 fn the_reference_does_what_it_says() {
     holds("docs/reference.md", true, 1, 0);
 }
@@ -301,7 +306,7 @@ fn the_page_on_clusters_has_blocks_that_need_machines_and_no_others() {
 
 #[test]
 fn the_page_on_tls_does_what_it_says() {
-    holds("docs/tls.md", true, 1, 1);
+    holds("docs/tls.md", true, 1, 2);
 }
 
 #[test]

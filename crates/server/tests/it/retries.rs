@@ -35,7 +35,7 @@ fn a_token_with_a_rate_slows_commands_down_and_ends_none() {
             scope.spawn(|| expect_exit(&ask(&["put", "a", "v"], b""), 0));
         }
     });
-    assert!(expect_exit(&ask(&["get", "a", "--json"], b""), 0).contains("\"version\":4"), "each was applied once");
+    assert!(expect_exit(&ask(&["get", "a", "--json"], b""), 0).contains("\"version\": 4,"), "each was applied once");
     assert_eq!(expect_exit(&ask(&["export", "--prefix", "k"], b""), 0), lines);
     server.stop();
 }

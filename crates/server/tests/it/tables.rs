@@ -6,7 +6,7 @@ use kvstore_types::Key;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::running::{Server, expect_exit, text};
+use crate::running::{Server, expect_exit, kvstore, run, text};
 
 fn server() -> (Server, TempDir) {
     let dir = TempDir::new().expect("a directory");
@@ -39,10 +39,10 @@ pub(crate) fn take_entries(server: &Server) -> Vec<Value> {
     let exported = expect_exit(&server.client(&["export"], b""), 0);
     let entry = |line: &str| {
         let line: Value = serde_json::from_str(line).expect("JSON");
-        let key = Key::new(line["key"].as_str().expect("a key")).expect("a key");
-        let bytes = runtime.block_on(client.get(&key)).expect("an answer").and_then(|entry| entry.value).expect("a value");
+        let key = Key::new(line.get("key").and_then(Value::as_str).expect("a key")).expect("a key");
+        let bytes = runtime.block_on(client.get_raw(&key)).expect("an answer").expect("an entry").value;
         runtime.block_on(client.delete(&key, &DeleteOptions::default())).expect("it is deleted");
-        let is_json = line["content_type"] == "application/json";
+        let is_json = line.get("content_type").is_some_and(|kind| kind == "application/json");
         let value = match str::from_utf8(&bytes) {
             Ok(text) => (if is_json { "json" } else { "text" }, json!(text)),
             Err(_) => ("base64", json!(STANDARD.encode(&bytes))),
@@ -103,7 +103,7 @@ fn a_member_of_a_late_page_has_its_column_and_what_fits_none_has_one_cell() {
     let (server, dir) = server();
     let mut lines: String = (0..1_200).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":{{\"n\":{n}}}}}\n")).collect();
     let long = "x".repeat(40_000);
-    for (key, value) in [("l", r#"{"late":1}"#), ("m", r#"{"n":1,"n":2}"#), ("n", r#"{" n":1}"#), ("o", &format!(r#"{{"n":"{long}"}}"#))] {
+    for (key, value) in [("l", r#"{"late":1}"#), ("m", "[1]"), ("n", r#"{" n":1}"#), ("o", &format!(r#"{{"n":"{long}"}}"#))] {
         lines.push_str(&format!("{{\"key\":\"{key}\",\"value\":{value}}}\n"));
     }
     expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);
@@ -128,6 +128,13 @@ fn an_indented_document_can_be_exported_on_one_line_and_its_earlier_form_is_read
     let line = expect_exit(&server.client(&["export", "--compact"], b""), 0);
     assert_eq!(line, "{\"key\":\"p\",\"value\":{\"a\": 1.10},\"content_type\":\"application/json\"}\n");
     server.stop();
+}
+
+#[test]
+fn a_row_of_sums_is_reported() {
+    let output = run(kvstore(&["import", "-", "--key", "id", "--dry-run"]), b"id,n\n1,2\nTotal:,2\n");
+    expect_exit(&output, 0);
+    assert_eq!(text(&output.stderr), "1 entry came from what may be a row of sums: \"Total:\"\n");
 }
 
 #[test]

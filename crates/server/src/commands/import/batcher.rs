@@ -209,6 +209,11 @@ impl Batcher {
         self.send(Message::Fault { place: "the input".into(), reason })
     }
 
+    /// An entry that is taken next is reported for this reason too.
+    pub(super) fn report(&mut self, kind: &'static str, key: &Key) {
+        self.losses.add(kind, key);
+    }
+
     /// Tells the user something.
     pub(super) fn note(&self, text: String) -> anyhow::Result<()> {
         self.send(Message::Note(text))

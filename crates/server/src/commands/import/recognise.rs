@@ -57,28 +57,27 @@ const AS_ROWS: &str = "name the member with the key, as in --key id";
 
 /// The form of an input, which can be read from its beginning afterwards.
 pub(super) fn form_of(input: &mut Input, file: &Path, format: Option<Format>, args: &RowArgs) -> anyhow::Result<Form> {
-    let form = match format {
-        Some(Format::Etcd) => Form::Etcd,
-        Some(Format::Consul) => Form::Consul,
-        Some(Format::Ndjson) if args.key.is_none() => Form::Lines,
-        _ => recognised(input, file, format, args)?,
+    let first = match format {
+        Some(Format::Etcd | Format::Consul | Format::Ndjson) if args.key.is_none() => None,
+        _ => match input.look_ahead(|reader| Ok(JsonReader::new(reader)?.peek()?))? {
+            None if format != Some(Format::Map) => return Ok(Form::Lines),
+            first => first,
+        },
+    };
+    let form = match (format, first) {
+        (Some(Format::Etcd), _) => Form::Etcd,
+        (Some(Format::Consul), _) => Form::Consul,
+        (Some(Format::Map), _) => input.look_ahead(whole_map)?,
+        (Some(Format::Csv), _) => input.look_ahead(|reader| of_text(reader, format, args))?,
+        (_, Some(b'{')) => input.look_ahead(|reader| of_object(reader, file, args))?,
+        (None, Some(byte)) if byte != b'[' => input.look_ahead(|reader| of_text(reader, format, args))?,
+        _ => rows(args, None).unwrap_or(Form::Lines),
     };
     let (is_table, has_rows) = (matches!(form, Form::Table(_)), matches!(form, Form::Table(_) | Form::Rows(_)));
     ensure!(is_table || !args.is_for_table(), "the input is JSON; --numbers, --delimiter and --decimal are for tables");
     ensure!(has_rows || args.key.is_none(), "--key makes documents of rows, which this --format does not have");
     ensure!(has_rows || args.prefix.is_none(), "--prefix is for tables, and for rows with --key");
     Ok(form)
-}
-
-fn recognised(input: &mut Input, file: &Path, format: Option<Format>, args: &RowArgs) -> anyhow::Result<Form> {
-    let first = input.look_ahead(|reader| Ok(JsonReader::new(reader)?.peek()?))?;
-    match (format, first) {
-        (Some(Format::Map), _) => input.look_ahead(whole_map),
-        (Some(Format::Csv), _) => input.look_ahead(|reader| of_text(reader, format, args)),
-        (_, Some(b'{')) => input.look_ahead(|reader| of_object(reader, file, args)),
-        (None, Some(byte)) if byte != b'[' => input.look_ahead(|reader| of_text(reader, format, args)),
-        _ => Ok(rows(args, None).unwrap_or(Form::Lines)),
-    }
 }
 
 fn rows(args: &RowArgs, within: Option<&str>) -> Option<Form> {

@@ -68,7 +68,7 @@ impl Source {
     pub(super) fn read(&mut self, batcher: &mut Batcher) -> anyhow::Result<()> {
         // A user who may not ask for it can import as well.
         let info: String = self.runtime.block_on(cmd("INFO").query_async(&mut self.connection)).unwrap_or_default();
-        if self.has_other_masters(&info) {
+        if self.is_part_of_cluster(&info) {
             batcher.miss(1, "this is one node of a cluster, and has a part of its keys: import from each of the masters".to_owned())?;
         }
         let mut others: BTreeMap<String, u64> = BTreeMap::new();
@@ -153,12 +153,11 @@ impl Source {
         Ok((texts.collect(), others))
     }
 
-    /// Whether it is a node of a cluster with several masters. Redis and Valkey name their mode differently, and this alike.
-    fn has_other_masters(&mut self, info: &str) -> bool {
-        let has = |info: &str, fact: &str| info.lines().any(|line| line.trim() == fact);
-        has(info, "cluster_enabled:1") && {
-            let cluster = self.runtime.block_on(cmd("CLUSTER").arg("INFO").query_async::<String>(&mut self.connection));
-            !has(&cluster.unwrap_or_default(), "cluster_size:1")
+    /// Whether it is a node of a cluster, and not the master of all slots. Redis and Valkey name their mode differently, and this alike.
+    fn is_part_of_cluster(&mut self, info: &str) -> bool {
+        info.lines().any(|line| line.trim() == "cluster_enabled:1") && {
+            let nodes = self.runtime.block_on(cmd("CLUSTER").arg("NODES").query_async::<String>(&mut self.connection));
+            !nodes.unwrap_or_default().lines().any(|node| node.contains("myself") && node.ends_with(" 0-16383"))
         }
     }
 

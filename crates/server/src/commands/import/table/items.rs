@@ -22,12 +22,14 @@ use crate::transfer::{
 };
 
 const OTHER_COLUMNS: &str = "had cells in other columns, which are not kept";
+const SUM_ROW: &str = "came from what may be a row of sums";
+const SUM_LABELS: [&str; 7] = ["total", "totals", "subtotal", "grand total", "sum", "summe", "gesamt"];
 const NO_ZONE: &str = "had a time without a zone, which is taken as UTC";
 
-/// An item, and what its row had that is not kept.
+/// An item, and what is to be reported of its row.
 pub(super) struct RowItem {
     pub(super) json: String,
-    pub(super) loses: Option<&'static str>,
+    pub(super) warnings: Vec<&'static str>,
 }
 
 pub(super) struct Layout<'a> {
@@ -99,15 +101,19 @@ impl<'a> Layout<'a> {
             Some(document) => item.push(("value", document)),
             None => item.extend(self.whole_value(&row)?),
         }
-        let mut loses = self.others.iter().any(|at| !row.cell(Some(*at)).trim().is_empty()).then_some(OTHER_COLUMNS);
+        let mut warnings = Vec::new();
+        warnings.extend(self.others.iter().any(|at| !row.cell(Some(*at)).trim().is_empty()).then_some(OTHER_COLUMNS));
+        let label = row.cell(Some(self.header.key)).trim().trim_end_matches(':');
+        let is_sum = self.header.kind != TableKind::Entries && SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum));
+        warnings.extend(is_sum.then_some(SUM_ROW));
         let (ttl, time) = (row.cell(self.ttl).trim(), row.cell(self.expires_at).trim());
         item.extend((!ttl.is_empty()).then(|| ("ttl", json::string(ttl))));
         if let Some(at) = self.expires_at.filter(|_| !time.is_empty()) {
             let (time, guess) = expiry(time).map_err(|reason| self.header.fault(at, &reason))?;
             item.push(("expires_at", json::string(&time.to_string())));
-            loses = loses.or(guess);
+            warnings.extend(guess);
         }
-        Ok(RowItem { json: json::object(item), loses })
+        Ok(RowItem { json: json::object(item), warnings })
     }
 
     fn key(&self, row: &Row<'_>) -> Result<String, String> {

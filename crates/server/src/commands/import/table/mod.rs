@@ -59,9 +59,12 @@ pub(super) fn read(
         let (given, loses) = match item {
             None => (Becomes::Nothing, None),
             Some(Err(reason)) => (Becomes::Fault(reason), None),
-            Some(Ok(RowItem { json: item, loses })) => {
-                let (given, more) = becomes(item.as_bytes(), lines(), &mut json);
-                (given, more.or(loses))
+            Some(Ok(RowItem { json: item, warnings })) => {
+                let (given, loses) = becomes(item.as_bytes(), lines(), &mut json);
+                if let Becomes::Item { key, .. } = &given {
+                    warnings.into_iter().for_each(|warning| batcher.report(warning, key));
+                }
+                (given, loses)
             }
         };
         batcher.take(Given::entry(given, loses))?;
