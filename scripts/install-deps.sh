@@ -11,11 +11,11 @@ what=${1:-build}
 
 packages=(clang libclang-dev libzstd-dev pkg-config g++ make curl ca-certificates)
 if [ "$what" != build ]; then
-    packages+=(debhelper dpkg-dev python3 python3-venv)
+    packages+=(debhelper dpkg-dev nodejs python3 python3-venv)
 fi
 if [ "$what" = test ]; then
     packages+=(postgresql pgbouncer patroni python3-etcd haproxy nginx redis-server redis-tools etcd-server etcd-client strace e2fsprogs util-linux procps
-        nodejs apt prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container debootstrap)
+        apt prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container debootstrap)
 fi
 
 if [ "$what" = spreadsheet ]; then

@@ -2,16 +2,17 @@
 # Packs the clients: a tarball for npm, and a wheel for pip.
 # Usage: scripts/package-clients.sh FOLDER
 set -euo pipefail
-cd "$(dirname "$0")/.."
 
 mkdir -p "$1"
 folder=$(realpath "$1")
+cd "$(dirname "$0")/.."
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 # npm is not needed for it: its tarballs are such a folder.
 mkdir "$work/package"
-cp clients/js/{package.json,README.md,*.js,*.d.ts} "$work/package"
+cp clients/js/{package.json,README.md,LICENSE,build.mjs,*.js,*.d.ts} "$work/package"
+node "$work/package/build.mjs"
 version=$(sed -n 's/^  "version": "\(.*\)",$/\1/p' clients/js/package.json)
 tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime=@0 -cf - package | gzip -9n >"$folder/kvstore-client-$version.tgz"
 

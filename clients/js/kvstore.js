@@ -1,33 +1,42 @@
 /** The JavaScript client of kvstore, for browsers and Node.js 18 and later. README.md lists its calls. */
 
 import { ConditionFailed, KvError, LeaseLost } from "./errors.js";
-import { lease } from "./lease.js";
-import { Transport } from "./transport.js";
+import { cached, lease } from "./lease.js";
+import { Limiter } from "./limiter.js";
+import { CALL, callOptions, check, checkKey, checkRevision, checkWhole } from "./options.js";
+import { Queue } from "./queue.js";
+import { BASE, Transport, withQuery } from "./transport.js";
 import { Entry, bytesOf, entryOf, toJson, wireCondition, wireItem, wireValue } from "./values.js";
-import { watch } from "./watch.js";
+import { live, watch } from "./watch.js";
 
 export { ConditionFailed, Entry, KvError, LeaseLost };
 
 const PAGE_ENTRIES_MAX = 1000;
-const CALL = ["signal", "timeoutMs", "retries"];
+const COUNT_KEYS_MAX = 10_000;
+const BATCH_ITEMS_MAX = 1000;
+const BATCH_CHARS_MAX = 1 << 20;
+const RANGE = ["prefix", "contains", "start", "end"];
+const absent = "key-not-found";
 const CONDITION = ["ifRevision", "ifAbsent", "ifPresent"];
 
 export class KvStore {
   #transport;
 
   constructor(url = "http://127.0.0.1:8000", options = {}) {
-    check(options, ["token", "timeoutMs", "retries"]);
+    check(options, ["token", "timeoutMs", "retries", "fetch"]);
     this.#transport = new Transport(url, options);
   }
 
   async get(key, options = {}) {
     check(options, CALL);
-    return entryAt(key, await this.#transport.send("GET", pathOf(key), { mayBeAbsent: true }, options));
+    return entryAt(key, await this.#transport.send("GET", pathOf(key), { absent }, options));
   }
 
   async getMany(keys, options = {}) {
     check(options, CALL);
-    const body = toJson({ keys: Array.from(keys) });
+    keys = Array.from(keys);
+    keys.forEach(checkWhole);
+    const body = toJson({ keys });
     const { results } = await this.#transport.send("POST", "read/", { body, isWrite: false }, options);
     return results.map(entryOf);
   }
@@ -49,9 +58,28 @@ export class KvStore {
     return Object.assign(entryAt(key, answer), { value });
   }
 
+  async putMany(pairs, options = {}) {
+    check(options, ["prefix", "ttl", ...CALL]);
+    const { prefix = "", ttl } = options;
+    // All are serialized first, so that a bad value stops the call before any is stored.
+    const items = Array.from(new Map(pairs[Symbol.iterator] ? pairs : Object.entries(pairs)), ([name, value]) => {
+      checkKey(Number.isInteger(name) ? `${name}` : name);
+      return toJson(wireItem({ key: prefix + name, value, ttl }));
+    });
+    for (let from = 0, to = 0; from < items.length; from = to) {
+      let chars = items[to++].length;
+      while (to < items.length && to - from < BATCH_ITEMS_MAX && (chars += items[to].length) <= BATCH_CHARS_MAX) to++;
+      const request = { body: `{"items":[${items.slice(from, to)}]}`, headers: { Prefer: "return=minimal" } };
+      await this.#transport.send("POST", "kv/batch/", request, options).catch((error) => {
+        throw error instanceof KvError ? Object.assign(error, { stored: from }) : error;
+      });
+    }
+    return items.length;
+  }
+
   async delete(key, options = {}) {
     check(options, [...CONDITION, ...CALL]);
-    return (await this.#write("DELETE", key, { mayBeAbsent: true }, options)) !== null;
+    return (await this.#write("DELETE", key, { absent }, options)) !== null;
   }
 
   async increment(key, by = 1, options = {}) {
@@ -72,7 +100,10 @@ export class KvStore {
   async batch(items, options = {}) {
     check(options, CALL);
     const list = Array.from(items);
-    for (const item of list) checkRevision(item);
+    for (const item of list) {
+      checkWhole(item.key);
+      checkRevision(item);
+    }
     const request = { body: toJson({ items: list.map(wireItem) }) };
     const failed = ({ errors }) => list[/^\/items\/(\d+)/.exec(errors?.[0]?.pointer)?.[1]]?.key;
     const answers = await this.#conditional(failed, options, () => this.#transport.send("POST", "kv/batch/", request, options));
@@ -80,7 +111,7 @@ export class KvStore {
   }
 
   async *list(options = {}) {
-    check(options, ["prefix", "contains", "start", "end", "reverse", "keysOnly", "limit", ...CALL]);
+    check(options, [...RANGE, "reverse", "keysOnly", "limit", ...CALL]);
     const { prefix, contains, start, end, reverse, keysOnly, limit = Infinity } = options;
     const query = { prefix, contains, start, end, reverse, keys_only: keysOnly };
     for (let left = limit; left > 0;) {
@@ -94,9 +125,28 @@ export class KvStore {
     }
   }
 
+  async count(options = {}) {
+    check(options, [...RANGE, ...CALL]);
+    const { prefix, contains, start, end } = options;
+    return this.#total("GET", "count", { prefix, contains, start, end, count_only: true, limit: COUNT_KEYS_MAX }, options);
+  }
+
+  async deletePrefix(prefix, options = {}) {
+    check(options, CALL);
+    checkKey(prefix, "prefix");
+    return this.#total("DELETE", "deleted", { prefix }, options);
+  }
+
   watch(options = {}) {
     check(options, ["prefix", "cursor", "initial", "keysOnly", ...CALL]);
     return watch(this.#transport, options);
+  }
+
+  live(prefix, show, options = {}) {
+    check(options, ["keysOnly", "onError"]);
+    if (typeof prefix !== "string" || typeof show !== "function") throw new TypeError("live takes a prefix and a function");
+    checkWhole(prefix);
+    return live(this.#transport, prefix, show, options);
   }
 
   async lease(key, options, work) {
@@ -105,8 +155,71 @@ export class KvStore {
     return lease(this, key, options, work);
   }
 
+  async cached(key, options, compute) {
+    check(options, ["ttl", "waitMs", "signal"]);
+    if (typeof compute !== "function") throw new TypeError("cached takes a key, options and a function");
+    return cached(this, key, options, compute);
+  }
+
+  queue(name, options = {}) {
+    return new Queue(this, name, options);
+  }
+
+  limiter(name, options = {}) {
+    return new Limiter(this, name, options);
+  }
+
+  async link(key, options = {}) {
+    check(options, ["ttl", "filename", ...CALL]);
+    return this.#sign(withQuery(pathOf(key), { raw: true }), options);
+  }
+
+  async changesLink(options = {}) {
+    check(options, ["prefix", "cursor", "initial", "keysOnly", "ttl", ...CALL]);
+    const { prefix, cursor, initial, keysOnly } = options;
+    return this.#sign(withQuery("changes/", { prefix, cursor: cursor || undefined, initial, keys_only: keysOnly }), options);
+  }
+
+  async createToken(name, options = {}) {
+    check(options, ["rights", "prefixes", "grants", "ttl", "requestsPerSecond", ...CALL]);
+    const { rights, prefixes, grants, ttl, requestsPerSecond } = options;
+    const body = toJson({ name, rights, prefixes, grants, ttl, requests_per_second: requestsPerSecond });
+    return recordOf(await this.#transport.send("POST", "tokens/", { body, isUnsafe: true }, options));
+  }
+
+  async tokens(options = {}) {
+    check(options, CALL);
+    return (await this.#transport.send("GET", "tokens/", {}, options)).tokens.map(recordOf);
+  }
+
+  async revokeToken(name, options = {}) {
+    check(options, CALL);
+    if (typeof name !== "string" || !/^[\w-]+$/.test(name)) throw new TypeError(`${JSON.stringify(name)} is not the name of a token`);
+    return (await this.#transport.send("DELETE", `tokens/${name}/`, { absent: "token-not-found" }, options)) !== null;
+  }
+
+  async access(options = {}) {
+    check(options, CALL);
+    return recordOf(await this.#transport.send("GET", "access/", {}, options));
+  }
+
+  async #sign(path, options) {
+    const body = toJson({ path: BASE + path, ttl: options.ttl, filename: options.filename });
+    return this.#transport.base + (await this.#transport.send("POST", "links/", { body, isWrite: false }, options)).url;
+  }
+
+  /** The sum of a member over all pages of a range. Ranges take no idempotency key. */
+  async #total(method, member, query, options) {
+    for (let total = 0; ;) {
+      const page = await this.#transport.send(method, "kv/", { query, headers: { "Idempotency-Key": undefined } }, options);
+      total += page[member];
+      if (!page.has_more) return total;
+      query.cursor = page.next_cursor;
+    }
+  }
+
   async #patch(key, patch, options) {
-    const answer = await this.#write("PATCH", key, { body: toJson(patch), mayBeAbsent: true }, options);
+    const answer = await this.#write("PATCH", key, { body: toJson(patch), absent }, options);
     // The answer to a repeat has no value, unless it counts.
     const isWhole = !answer || "value" in answer;
     return isWhole ? entryAt(key, answer) : this.#present(key, options, entryAt(key, answer));
@@ -147,22 +260,11 @@ export class KvStore {
   }
 }
 
-/** Refuses options that there are not: a write with a misspelt condition would always take effect. */
-function check(options, names) {
-  for (const name of Object.keys(options)) {
-    if (!names.includes(name)) throw new TypeError(`there is no option ${name}; there are ${names.join(", ")}`);
-  }
-  checkRevision(options);
+/** A token or a caller's rights, with names in camel case and times as dates. */
+function recordOf(wire) {
+  const camel = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+  return Object.fromEntries(Object.entries(wire).map(([name, value]) => [camel(name), name.endsWith("_at") ? new Date(value) : value]));
 }
-
-/** So would one with the revision of an entry that is not there. */
-function checkRevision(options) {
-  if ("ifRevision" in options && !Number.isInteger(options.ifRevision)) {
-    throw new TypeError(`ifRevision is the revision of an entry; got ${options.ifRevision}`);
-  }
-}
-
-const callOptions = ({ signal, timeoutMs, retries }) => ({ signal, timeoutMs, retries });
 
 /** An entry that must be about this key. */
 function entryAt(key, answer) {
@@ -175,7 +277,7 @@ function entryAt(key, answer) {
 
 /** The path of a key. One that something on the way would rewrite travels in the query. */
 function pathOf(key) {
-  if (typeof key !== "string" || key === "") throw new TypeError(`a key is a string that is not empty; got ${JSON.stringify(key)}`);
+  checkKey(key);
   const parts = key.split("/");
   const isRewritten = parts.some((part) => ["", ".", ".."].includes(part));
   return isRewritten ? `kv/?key=${encodeURIComponent(key)}` : `kv/${parts.map(encodeURIComponent).join("/")}/`;

@@ -1,9 +1,9 @@
 /** A lock that ends by itself when its holder dies: a key with a time to live, renewed while the work runs. */
 
+import { sleep } from "./backoff.js";
 import { ConditionFailed, LeaseLost } from "./errors.js";
-import { sleep } from "./transport.js";
 
-const PAUSE_MS_MAX = 1000;
+const POLL_MS_MAX = 1000;
 
 export async function lease(kv, key, { ttl = 30, waitMs = 0, value = "held", signal }, work) {
   const held = await acquire(kv, key, { value, ttl, waitMs, signal });
@@ -18,23 +18,36 @@ export async function lease(kv, key, { ttl = 30, waitMs = 0, value = "held", sig
   } finally {
     ended.abort();
     await renewing;
-    if (lost.signal.aborted) throw lost.signal.reason;
+    lost.signal.throwIfAborted();
     // Where it can't be given back, it ends by itself.
     await kv.delete(key, { ifRevision: held.revision }).catch(() => {});
   }
 }
 
+/** The value of a key; where it is absent, one caller computes it while the others wait. */
+export async function cached(kv, key, { ttl, waitMs = 60_000, signal }, compute) {
+  const get = () => kv.get(key, { signal });
+  const fill = async () => (await get()) ?? kv.put(key, await compute(), { ttl, signal });
+  return ((await get()) ?? (await lease(kv, `${key}:lease`, { waitMs, signal }, fill))).value;
+}
+
 async function acquire(kv, key, { value, ttl, waitMs, signal }) {
   const end = performance.now() + waitMs;
   for (;;) {
-    const sent = performance.now();
+    let sent = performance.now();
+    let revision;
     try {
-      const { revision } = await kv.put(key, value, { ttl, ifAbsent: true, signal });
+      ({ revision } = await kv.put(key, value, { ttl, ifAbsent: true, signal }));
+      // After an outage the answer may be that of a lease which has ended since.
+      if (performance.now() - sent > (ttl * 1000) / 3) {
+        sent = performance.now();
+        ({ revision } = await kv.touch(key, ttl, { ifRevision: revision, signal }));
+      }
       return { revision, until: sent + ttl * 1000 };
     } catch (error) {
       const left = end - performance.now();
-      if (!(error instanceof ConditionFailed) || left <= 0) throw error;
-      await sleep(Math.min(PAUSE_MS_MAX * Math.random(), left), signal);
+      if (!(error instanceof ConditionFailed) || (left <= 0 && !revision)) throw error;
+      await sleep(Math.min(POLL_MS_MAX * Math.random(), left), signal);
     }
   }
 }
@@ -42,7 +55,7 @@ async function acquire(kv, key, { value, ttl, waitMs, signal }) {
 /** Renews a lease until its work has ended, and rejects where it can't be held any more. */
 async function renew(kv, key, ttl, held, ended) {
   for (;;) {
-    await sleep((ttl * 1000) / 3, ended).catch(() => {});
+    await sleep(held.until - (ttl * 2000) / 3 - performance.now(), ended).catch(() => {});
     if (ended.aborted) return;
     // The server counts from when the request arrives, so the lease is given up before another can have it.
     const sent = performance.now();

@@ -1,43 +1,57 @@
 /** Requests to one server: their URLs, time limits and repeats, and what their answers mean. It knows no operation. */
 
+import { backoffMs, deadline, sleep } from "./backoff.js";
 import { ConditionFailed, KvError } from "./errors.js";
 
-const BASE = "/kv-store/v1/";
+export const BASE = "/kv-store/v1/";
 const PROBLEM = "urn:kvstore:problem:";
 /** After these statuses the same request may succeed a little later. */
 const RETRYABLE = [429, 502, 503, 504];
-const FIRST_PAUSE_MS = 100;
-const PAUSE_MS_MAX = 3000;
+/** Error codes of Node.js and Bun: of a connection that was never made, and of TLS handshakes that fail each time. */
+const UNSENT = /ECONNREFUSED|ConnectionRefused|ENOTFOUND|EAI_|CONNECT_TIMEOUT/;
+const UNTRUSTED = /CERT|UNABLE_TO_VERIFY|INVALID_CA|INVALID_PURPOSE|WRONG_VERSION_NUMBER|PACKET_LENGTH/;
+const LOOPBACK = /^https?:\/\/(([^/]+\.)?localhost|127(\.\d+){3}|0\.0\.0\.0|\[::1\])[:/]/;
 
 export class Transport {
-  constructor(url, { token, timeoutMs = 30_000, retries = 5 }) {
-    this.url = baseOf(url);
-    this.token = token;
-    this.timeoutMs = timeoutMs;
-    this.retries = retries;
+  #url;
+  #base;
+
+  constructor(url, { token, timeoutMs = 30_000, retries = Infinity, fetch }) {
+    Object.assign(this, { token, timeoutMs, retries, fetch });
+    this.#url = url;
+    // A relative URL waits for the first call: a page's modules may be run on a server first.
+    if (!/^[./]/.test(url) || globalThis.location) this.#base = baseOf(url);
+  }
+
+  get base() {
+    return (this.#base ??= baseOf(this.#url));
   }
 
   /**
-   * The answer to a request, or null where it is `mayBeAbsent` and the key is. It is repeated after errors that pass; a write has an
-   * idempotency key, so that a repeat gets the first answer.
+   * The answer to a request, or null where the problem is its `absent`. Transient errors are retried until the time is up; a write has
+   * an idempotency key, so that a retry gets the first answer. One that `isUnsafe` is retried only where it was not applied.
    */
   async send(method, path, request, { signal, timeoutMs = this.timeoutMs, retries = this.retries } = {}) {
-    const url = this.url + BASE + path + queryOf(request.query, path);
+    const url = this.base + BASE + withQuery(path, request.query);
     const isWrite = request.isWrite ?? method !== "GET";
-    const init = { method, headers: this.#headers(request, isWrite), body: request.body, redirect: "manual" };
+    const init = { method, headers: this.#headers(request, isWrite), body: request.body, redirect: "manual", ...serverInit(url) };
+    // Throws for a bad token or media type, which fetch would report like a lost connection.
+    new Headers(init.headers);
     const end = performance.now() + timeoutMs;
-    const limit = limited(signal, timeoutMs);
+    const limit = deadline(signal, timeoutMs);
     let isUnknown = false;
     try {
-      for (let attempt = 0; ; attempt++) {
-        const { answer, error } = await exchange(url, { ...init, signal: limit.signal }, request.mayBeAbsent);
+      for (let attempt = 0, failures = 0; ; attempt++) {
+        const { answer, error } = await exchange(this.fetch ?? fetch, url, { ...init, signal: limit.signal }, request.absent);
         if (!error) return answer;
         signal?.throwIfAborted();
         // That the last attempt was not applied says nothing of an earlier one.
         isUnknown ||= error.outcome === "unknown";
         error.outcome = isWrite ? (isUnknown ? "unknown" : "not_applied") : undefined;
-        const pause = pauseBefore(attempt, error.retryAfter);
-        if (!error.isRetryable || attempt >= retries || performance.now() + pause >= end) throw error;
+        const pause = backoffMs(attempt, error);
+        if (error.status !== 429) failures++;
+        const isOver = !retries || failures > retries || performance.now() + pause >= end;
+        if (isOver || !error.isRetryable || (isUnknown && request.isUnsafe)) throw error;
         await sleep(pause, signal);
       }
     } finally {
@@ -56,28 +70,45 @@ export class Transport {
   }
 }
 
+let directAgent;
+
+/** What fetch needs on a server. Pages go without `no-store`: their tabs share a waiting request through the cache. */
+function serverInit(url) {
+  if (!globalThis.process?.versions?.node && !globalThis.EdgeRuntime) return {};
+  // Next.js would keep the answer of the build. Older Cloudflare Workers refuse the option.
+  const init = "cache" in (globalThis.Request?.prototype ?? {}) ? { cache: "no-store" } : {};
+  // With NODE_USE_ENV_PROXY, Node.js sends loopback requests to the proxy too.
+  const Agent = globalThis[Symbol.for("undici.globalDispatcher.1")]?.constructor;
+  if (/EnvHttpProxyAgent/.test(Agent?.name) && LOOPBACK.test(url)) init.dispatcher = directAgent ??= new Agent({ noProxy: "*" });
+  return init;
+}
+
 /** One attempt: `{ answer }` or `{ error }`. */
-async function exchange(url, init, mayBeAbsent) {
+async function exchange(fetch, url, init, absent) {
   let response, text;
   try {
     response = await fetch(url, init);
     text = await response.text();
   } catch (cause) {
+    // By such an error Next.js learns that a page is dynamic.
+    if (cause?.digest) throw cause;
     return { error: unanswered(url, cause, init.signal.aborted) };
   }
   if (response.status === 204) return { answer: {} };
   const said = parsed(text);
   if (response.ok && said) return { answer: said };
   const error = refused(url, response, said);
-  return mayBeAbsent && error.code === "key-not-found" ? { answer: null } : { error };
+  return error.code === absent ? { answer: null } : { error };
 }
 
 function unanswered(url, cause, isLate) {
-  const system = cause.cause ?? cause;
+  const system = cause?.cause ?? cause ?? {};
+  const isUntrusted = UNTRUSTED.test(system.code);
   const reason = isLate ? "it took too long" : system.message || system.code;
-  // A connection that was refused took no request along.
-  const outcome = system.code === "ECONNREFUSED" ? "not_applied" : "unknown";
-  return new KvError(`no answer from ${url}: ${reason}`, { code: isLate ? "timeout" : "unreachable", outcome, isRetryable: true, cause });
+  const advice = isUntrusted ? "; check the URL, and name a private authority in NODE_EXTRA_CA_CERTS" : "";
+  const outcome = isUntrusted || UNSENT.test(system.code) || system.syscall === "connect" ? "not_applied" : "unknown";
+  const members = { code: isLate ? "timeout" : "unreachable", outcome, isRetryable: !isUntrusted, cause };
+  return new KvError(`no answer from ${url}: ${reason}${advice}`, members);
 }
 
 function refused(url, response, said) {
@@ -89,11 +120,19 @@ function refused(url, response, said) {
     detail: isProblem ? said.detail : `${url} answers with HTTP ${status || "redirect"}, and not as kvstore does; is the URL right?`,
     outcome: said?.outcome ?? (status >= 500 || response.ok ? "unknown" : "not_applied"),
     isRetryable: RETRYABLE.includes(status),
-    retryAfter: Number(response.headers.get("Retry-After")) || 0,
-    errors: said?.errors,
+    retryAfter: retryAfter(response.headers),
+    reason: said?.reason,
+    errors: isProblem ? said.errors : undefined,
     requestId: said?.request_id,
   };
   return new (isProblem && status === 412 ? ConditionFailed : KvError)(members.detail + listed(members), members);
+}
+
+/** Seconds. A date is compared with the server's own clock. */
+function retryAfter(headers) {
+  const text = headers.get("Retry-After");
+  const seconds = isNaN(text) ? (Date.parse(text) - (Date.parse(headers.get("Date")) || Date.now())) / 1000 : Number(text);
+  return seconds > 0 ? seconds : 0;
 }
 
 /** The faults that the detail does not tell itself. */
@@ -123,52 +162,16 @@ function baseOf(text) {
   return url.href.replace(/\/+$/, "").replace(/\/kv-store\/v1$/, "");
 }
 
-function queryOf(query, path) {
+export function withQuery(path, query) {
   const text = new URLSearchParams(defined(query ?? {})).toString();
-  return text && (path.includes("?") ? "&" : "?") + text;
+  return path + (text && (path.includes("?") ? "&" : "?") + text);
 }
 
 const defined = (members) => Object.fromEntries(Object.entries(members).filter(([, value]) => value !== undefined));
 
-function pauseBefore(attempt, retryAfter = 0) {
-  const pause = Math.min(FIRST_PAUSE_MS * 2 ** attempt, PAUSE_MS_MAX);
-  return Math.max(pause * (0.5 + Math.random() / 2), retryAfter * 1000);
-}
-
 /** `crypto.randomUUID` is missing on pages without TLS, and `crypto` in Node.js 18. */
-function randomId() {
+export function randomId() {
   const bytes = new Uint8Array(16).map(() => Math.random() * 256);
   globalThis.crypto?.getRandomValues(bytes);
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
-}
-
-/** A signal that aborts with another one, and at the end of the time. */
-function limited(signal, timeoutMs) {
-  signal?.throwIfAborted();
-  const controller = new AbortController();
-  const abort = () => controller.abort();
-  signal?.addEventListener("abort", abort);
-  // A timer can't be longer; this is 25 days.
-  const timer = timeoutMs < 2 ** 31 ? setTimeout(abort, timeoutMs) : undefined;
-  const clear = () => {
-    clearTimeout(timer);
-    signal?.removeEventListener("abort", abort);
-  };
-  return { signal: controller.signal, clear };
-}
-
-/** Waits, or rejects where the signal aborts. */
-export function sleep(ms, signal) {
-  return new Promise((resolve, reject) => {
-    const abort = () => {
-      clearTimeout(timer);
-      reject(signal.reason);
-    };
-    const timer = setTimeout(() => {
-      signal?.removeEventListener("abort", abort);
-      resolve();
-    }, ms);
-    signal?.addEventListener("abort", abort, { once: true });
-    if (signal?.aborted) abort();
-  });
 }

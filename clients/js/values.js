@@ -29,9 +29,9 @@ export function bytesOf(value) {
   if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
 }
 
-/** JSON, or a TypeError where it would leave something out or change it in silence. */
+/** JSON, or a TypeError where it would leave something out or change it in silence. A lone surrogate becomes U+FFFD. */
 export function toJson(document) {
-  return JSON.stringify(document, function (name, value) {
+  const json = JSON.stringify(document, function (name, value) {
     const given = this[name];
     const isNoNumber = typeof given === "number" && !Number.isFinite(given);
     if (isNoNumber || bytesOf(given) || isOpaque(value)) {
@@ -39,6 +39,8 @@ export function toJson(document) {
     }
     return value;
   });
+  // Only lone surrogates are written as escapes.
+  return json.replace(/\\(\\|ud[89a-f]..)/g, (escape, name) => (name === "\\" ? escape : "\ufffd"));
 }
 
 /** A Map, an Error, a Promise that nobody waited for: JSON would make {} of it. */

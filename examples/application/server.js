@@ -6,11 +6,12 @@ import { buffer, json } from "node:stream/consumers";
 import { KvStore } from "../../clients/js/kvstore.js";
 
 const kv = new KvStore(process.env.KVSTORE_URL, { token: process.env.KVSTORE_TOKEN });
+const tries = kv.limiter("login", { limit: 5, windowMs: 60_000 });
 const hash = (password, salt = randomUUID()) => `${salt}:${scryptSync(password, salt, 32).toString("hex")}`;
 
 async function logIn({ name, password }) {
   if (!/^\w{1,50}$/.test(name)) return [400, "A name has letters and digits."];
-  if ((await kv.increment(`tries:${name}`, 1, { initialTtl: 60 })).value > 5) return [429, "Too many tries; wait a minute."];
+  if (!(await tries.hit(name)).allowed) return [429, "Too many tries; wait a minute."];
   const user = (await kv.get(`user:${name}`)) ?? (!flags.closed && (await kv.put(`user:${name}`, hash(password), { ifAbsent: true })));
   if (!user) return [403, "There are no new accounts at the moment."];
   if (hash(password, user.value.split(":")[0]) !== user.value) return [403, "The password is wrong."];
@@ -31,7 +32,7 @@ const calls = {
   "GET /picture": async (name) => [200, (await kv.get(`picture:${name}`))?.bytes()],
   "PUT /picture": async (name, request) => {
     const picture = { key: `picture:${name}`, value: await buffer(request), contentType: request.headers["content-type"] };
-    await kv.batch([picture, { key: `job:${randomUUID()}`, value: picture.key }]);
+    await kv.batch([picture, kv.queue("digests").item(picture.key)]);
     return [204];
   },
 };

@@ -9,28 +9,28 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 
 const BINARY = process.env.KVSTORE ?? new URL("../../../target/debug/kvstore", import.meta.url).pathname;
-const DEADLINE_MS = 60_000;
+export const DEADLINE_MS = 60_000;
 
 /** A server whose data lie in a folder of its own. It can be restarted, and has the same URL then. */
 export class Server {
   #folder = mkdtempSync(join(tmpdir(), "kvstore-js-"));
   #child;
+  data = join(this.#folder, "data");
   url;
 
-  static async start(environment = {}) {
-    const server = new Server();
-    server.environment = environment;
+  static async start(environment = {}, flags = []) {
+    const server = Object.assign(new Server(), { environment, flags });
     await server.start();
     return server;
   }
 
   async start() {
-    const listen = this.url?.slice("http://".length) ?? "127.0.0.1:0";
+    const listen = this.url?.split("//")[1] ?? "127.0.0.1:0";
     const environment = { PATH: process.env.PATH, ...this.environment };
     const options = { env: environment, stdio: ["ignore", "ignore", "pipe"] };
-    this.#child = spawn(BINARY, ["serve", "--listen", listen, "--data-dir", join(this.#folder, "data")], options);
+    this.#child = spawn(BINARY, ["serve", "--listen", listen, "--data-dir", this.data, ...this.flags], options);
     for await (const line of createInterface(this.#child.stderr)) {
-      this.url ??= /API +(http:\/\/[^/]+)/.exec(line)?.[1];
+      this.url ??= /API +(https?:\/\/[^/]+)/.exec(line)?.[1];
       if (line.includes("Ctrl-C")) {
         this.#child.stderr.resume();
         return;

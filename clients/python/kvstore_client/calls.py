@@ -7,42 +7,49 @@ import re
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
+from datetime import datetime
 from typing import Any, Union
 from urllib.parse import quote
 
 from .errors import ConditionFailed, KvError
 from .exchange import Flow, Options, Request, json_request, send
-from .values import BYTES, Change, Entries, Entry, Value, change_of, entry_of, wire_condition, wire_item
+from .json_forms import pairs_of, to_json
+from .values import BYTES, Duration, Entries, Entry, Value, check_key, check_whole, entry_of, name_of, wire_condition, wire_item, wire_ttl
 
 PAGE_ENTRIES_MAX = 1000
-#: How long the server holds a request for changes. Proxies mostly allow a minute.
-WATCH_WAIT = 25
+COUNT_KEYS_MAX = 10_000
+BATCH_ITEMS_MAX = 1000
+BATCH_CHARS_MAX = 1 << 20
+ABSENT = "key-not-found"
 LEASE_PAUSE_MAX = 1.0
 
 Condition = Mapping[str, Union[int, str]]
 
 
 def get(options: Options, key: str) -> Flow[Entry[Any] | None]:
-    wire = yield from send(options, Request("GET", path_of(key), may_be_absent=True, is_write=False))
+    wire = yield from send(options, Request("GET", path_of(key), absent=ABSENT, is_write=False))
     return _entry_at(key, wire)
 
 
 def get_many(options: Options, keys: Iterable[str]) -> Flow[Entries]:
-    answer = yield from send(options, json_request("POST", "read/", {"keys": list(keys)}, is_write=False))
+    keys = list(keys)
+    for key in keys:
+        check_whole(key)
+    answer = yield from send(options, json_request("POST", "read/", {"keys": keys}, is_write=False))
     return [wire and entry_of(wire) for wire in answer["results"]]
 
 
 def put(
-    options: Options, key: str, value: Value, ttl: int | str | None, content_type: str | None, condition: Condition
+    options: Options, key: str, value: Value, ttl: Duration | str | None, content_type: str | None, condition: Condition
 ) -> Flow[Entry[Any]]:
     # The value is here already.
     headers = {"Prefer": "return=minimal", **_headers(condition)}
     if isinstance(value, BYTES):
         value = bytes(value)
         headers["Content-Type"] = content_type or "application/octet-stream"
-        request = Request("PUT", path_of(key), {"raw": "true", "ttl": ttl}, headers, value)
+        request = Request("PUT", path_of(key), {"raw": "true", "ttl": wire_ttl(ttl)}, headers, value)
     else:
-        body = {"value": value, "content_type": content_type, "ttl": ttl}
+        body = {"value": value, "content_type": content_type, "ttl": wire_ttl(ttl)}
         request = json_request("PUT", path_of(key), _given(body, "value"), headers=headers)
     wire = yield from _write(options, key, request)
     entry = _entry_at(key, wire)
@@ -50,13 +57,47 @@ def put(
     return replace(entry, value=value)
 
 
+def put_many(options: Options, values: Any, prefix: str, ttl: Duration | None) -> Flow[int]:
+    # All are serialized first, so that a bad value stops the call before any is stored.
+    items = [to_json(wire_item({"key": prefix + name_of(name), "value": value, **given(ttl=ttl)})) for name, value in pairs_of(values)]
+    headers = {"Content-Type": "application/json", "Prefer": "return=minimal"}
+    start = 0
+    while start < len(items):
+        end, chars = start + 1, len(items[start])
+        while end < min(len(items), start + BATCH_ITEMS_MAX) and (chars := chars + len(items[end])) <= BATCH_CHARS_MAX:
+            end += 1
+        body = '{"items":[' + ",".join(items[start:end]) + "]}"
+        try:
+            yield from send(options, Request("POST", "kv/batch/", headers=headers, body=body.encode()))
+        except KvError as error:
+            error.stored = start
+            raise
+        start = end
+    return len(items)
+
+
+def increment(options: Options, key: str, by: int, ttl: Duration | None, initial_ttl: Duration | None) -> Flow[Entry[Any]]:
+    entry = yield from patch(options, key, {"increment": by, **given(ttl=wire_ttl(ttl), initial_ttl=wire_ttl(initial_ttl))}, {})
+    assert entry is not None, "an absent key counts from 0"
+    return entry
+
+
+def count(options: Options, query: Mapping[str, Any]) -> Flow[int]:
+    return _total(options, Request("GET", "kv/", {**query, "count_only": True, "limit": COUNT_KEYS_MAX}, is_write=False), "count")
+
+
+def delete_prefix(options: Options, prefix: str) -> Flow[int]:
+    check_key(prefix, "prefix")
+    return _total(options, Request("DELETE", "kv/", {"prefix": prefix}, takes_idempotency_key=False), "deleted")
+
+
 def delete(options: Options, key: str, condition: Condition) -> Flow[bool]:
-    request = Request("DELETE", path_of(key), headers=_headers(condition), may_be_absent=True)
+    request = Request("DELETE", path_of(key), headers=_headers(condition), absent=ABSENT)
     return (yield from _write(options, key, request)) is not None
 
 
 def patch(options: Options, key: str, body: Mapping[str, Any], condition: Condition) -> Flow[Entry[Any] | None]:
-    request = json_request("PATCH", path_of(key), body, headers=_headers(condition), may_be_absent=True)
+    request = json_request("PATCH", path_of(key), body, headers=_headers(condition), absent=ABSENT)
     wire = yield from _write(options, key, request)
     if wire is not None and "value" not in wire:
         # The answer to a repeat has no value, unless it counts.
@@ -82,7 +123,7 @@ class Pages:
     def __init__(self, options: Options, query: Mapping[str, Any], limit: int | None) -> None:
         self.is_done = limit is not None and limit <= 0
         self._options = options
-        self._query = {name: "true" if value is True else value for name, value in query.items()}
+        self._query = dict(query)
         self._left = float("inf") if limit is None else limit
 
     def next(self) -> Flow[list[Entry[Any]]]:
@@ -94,37 +135,11 @@ class Pages:
         self.is_done = not page["has_more"] or self._left <= 0
         return [entry_of(wire) for wire in page["results"]]
 
-
-class Feed:
-    """The changes after a cursor."""
-
-    def __init__(self, options: Options, query: Mapping[str, Any], cursor: str | None) -> None:
-        self.cursor = cursor
-        self._options = replace(options, timeout=max(options.timeout, WATCH_WAIT + 15))
-        self._query = {**{name: "true" if value is True else value for name, value in query.items()}, "wait": WATCH_WAIT}
-        self._is_reached = self._is_current = False
-
-    def next(self) -> Flow[list[Change[Any]]]:
-        """The next changes, and in `cursor` the place after them."""
-        while True:
-            try:
-                request = Request("GET", "changes/", {**self._query, "cursor": self.cursor}, is_write=False)
-                page = yield from send(self._options, request)
-                break
-            except KvError as error:
-                # A wrong URL is told. A server that was there comes back.
-                if not (self._is_reached and error.is_retryable):
-                    raise
-        self._is_reached = True
-        self.cursor = page["next_cursor"]
-        changes = [change_of(wire) for wire in page["changes"]]
-        if page.get("reset"):
-            self._is_current = False
-            changes.insert(0, Change("reset"))
-        if page.get("current") and not self._is_current:
-            self._is_current = True
-            changes.append(Change("current"))
-        return changes
+    def all(self) -> Flow[list[Entry[Any]]]:
+        entries: list[Entry[Any]] = []
+        while not self.is_done:
+            entries += yield from self.next()
+        return entries
 
 
 @dataclass(frozen=True)
@@ -133,36 +148,38 @@ class Held:
 
     revision: int
     until: float
+    created_at: datetime
 
 
 def acquire(options: Options, key: str, value: Value, ttl: int, wait: float) -> Flow[Held]:
     end = time.monotonic() + wait
     while True:
         sent = time.monotonic()
+        held = None
         try:
             entry = yield from put(options, key, value, ttl, None, wire_condition(None, True, False))
-            return Held(entry.revision, sent + ttl)
+            held = Held(entry.revision, sent + ttl, entry.created_at)
+            # After an outage the answer may be that of a lease which has ended since.
+            return held if time.monotonic() - sent <= ttl / 3 else (yield from renew(options, key, ttl, held))
         except ConditionFailed:
-            left = end - time.monotonic()
-            if left <= 0:
+            left = max(end - time.monotonic(), 0)
+            if left == 0 and held is None:
                 raise
             yield min(random.uniform(0, LEASE_PAUSE_MAX), left)
 
 
-def renew(key: str, ttl: int, held: Held) -> Flow[Held]:
+def renew(options: Options, key: str, ttl: int, held: Held) -> Flow[Held]:
     """Raises where the lease can't be held any more."""
     # The server counts from when the request arrives, so the lease is given up before another can have it.
     sent = time.monotonic()
-    options = Options(timeout=held.until - sent, retries=float("inf"))
     entry = yield from patch(options, key, {"ttl": ttl}, wire_condition(held.revision, False, False))
     assert entry is not None, "a condition that holds is about an entry"
-    return Held(entry.revision, sent + ttl)
+    return Held(entry.revision, sent + ttl, held.created_at)
 
 
 def path_of(key: str) -> str:
     """The path of a key. One that something on the way would rewrite travels in the query."""
-    if not isinstance(key, str) or not key:
-        raise ValueError(f"a key is a str that is not empty; got {key!r}")
+    check_key(key)
     if any(part in ("", ".", "..") for part in key.split("/")):
         return f"kv/?key={quote(key, safe='')}"
     return f"kv/{quote(key)}/"
@@ -180,6 +197,17 @@ def _given(members: Mapping[str, Any], always: str) -> dict[str, Any]:
 def _headers(condition: Condition) -> dict[str, str]:
     names = {"if_match": "If-Match", "if_none_match": "If-None-Match"}
     return {names[name]: str(value) for name, value in condition.items()}
+
+
+def _total(options: Options, request: Request, member: str) -> Flow[int]:
+    """The sum of a member over all pages of a range."""
+    total = 0
+    while True:
+        page = yield from send(options, request)
+        total += int(page[member])
+        if not page["has_more"]:
+            return total
+        request = replace(request, query={**request.query, "cursor": page["next_cursor"]})
 
 
 def _write(options: Options, key: str, request: Request) -> Flow[Any]:

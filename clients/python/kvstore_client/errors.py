@@ -26,6 +26,7 @@ class KvError(Exception):
         retry_after: float = 0,
         errors: list[dict[str, str]] | None = None,
         request_id: str | None = None,
+        reason: str | None = None,
     ) -> None:
         others = [error for error in errors or [] if error["detail"] not in detail]
         super().__init__(detail + "".join(f"\n  {error['pointer'] or '/'}: {error['detail']}" for error in others))
@@ -37,6 +38,14 @@ class KvError(Exception):
         self.retry_after = retry_after
         self.errors = errors or []
         self.request_id = request_id
+        #: Of a 429, 503, 504 or 507: why, as docs/operations.md lists it.
+        self.reason = reason
+        #: Of `put_many`: the values that were stored before it.
+        self.stored = 0
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # An exception is unpickled by calling its class with `args`, which lack `code`.
+        return type(self).__new__, (type(self), *self.args), self.__dict__
 
 
 class ConditionFailed(KvError):

@@ -12,12 +12,14 @@ import time
 import uuid
 from collections.abc import Generator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar, Union
+from email.utils import mktime_tz, parsedate_tz
+from typing import Any, Callable, TypeVar, Union
 
 import httpx
 
 from .errors import ConditionFailed, KvError
-from .values import to_json
+from .json_forms import to_json
+from .values import check_whole
 
 T = TypeVar("T")
 BASE = "/kv-store/v1/"
@@ -26,14 +28,16 @@ PROBLEM = "urn:kvstore:problem:"
 RETRYABLE = (429, 502, 503, 504)
 FIRST_PAUSE = 0.1
 PAUSE_MAX = 3.0
+#: Longer times overflow the system's timers.
+SECONDS_MAX = 2_000_000
 
 
 @dataclass(frozen=True)
 class Options:
-    """How calls are made. `timeout` is in seconds, and `retries` come after errors that pass."""
+    """How calls are made. `timeout` is in seconds, and `retries` follow transient errors; a 429 uses none up."""
 
     timeout: float = 30
-    retries: float = 5
+    retries: float = math.inf
 
 
 @dataclass(frozen=True)
@@ -43,14 +47,20 @@ class Request:
     query: Mapping[str, Any] = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes | None = None
-    may_be_absent: bool = False
+    #: The code of the problem for which the answer is None.
+    absent: str | None = None
     is_write: bool = True
+    takes_idempotency_key: bool = True
+    #: A retry would not get the first answer, so there is none after an unknown outcome.
+    is_unsafe: bool = False
     timeout: float = 0
 
 
 Answer = Union[httpx.Response, httpx.RequestError]
 #: Requests and pauses in seconds go out; answers come in.
 Flow = Generator[Union[Request, float], Any, T]
+#: Runs a flow, and gives its result or an awaitable of it.
+Run = Callable[[Flow[Any]], Any]
 
 
 def json_request(method: str, path: str, body: Mapping[str, Any], **more: Any) -> Request:
@@ -60,31 +70,41 @@ def json_request(method: str, path: str, body: Mapping[str, Any], **more: Any) -
 
 def send(options: Options, request: Request) -> Flow[Any]:
     """The answer, or None where it may be absent and is. Repeats of a write do nothing twice: they have its idempotency key."""
-    key = {"Idempotency-Key": uuid.uuid4().hex} if request.is_write else {}
+    key = {"Idempotency-Key": uuid.uuid4().hex} if request.is_write and request.takes_idempotency_key else {}
     end = time.monotonic() + options.timeout
     is_unknown = False
-    attempt = 0
+    attempt = failures = 0
     while True:
-        limit = max(end - time.monotonic(), 0.001)
+        limit = min(max(end - time.monotonic(), 0.001), SECONDS_MAX)
         headers = {"Accept": "application/json", **key, **request.headers}
         answer: Answer = yield Request(**{**vars(request), "headers": headers, "timeout": limit})
-        read = _unanswered(answer) if isinstance(answer, httpx.RequestError) else _read(answer, request.may_be_absent)
+        read = _unanswered(answer) if isinstance(answer, httpx.RequestError) else _read(answer, request.absent)
         if not isinstance(read, KvError):
             return read
         # That the last attempt was not applied says nothing of an earlier one.
         is_unknown = is_unknown or read.outcome == "unknown"
         read.outcome = ("unknown" if is_unknown else "not_applied") if request.is_write else None
-        pause = max(min(FIRST_PAUSE * 2 ** min(attempt, 10), PAUSE_MAX) * random.uniform(0.5, 1), read.retry_after)
-        if not read.is_retryable or attempt >= options.retries or time.monotonic() + pause >= end:
+        pause = backoff(attempt, read)
+        failures += read.status != 429
+        is_over = not options.retries or failures > options.retries or time.monotonic() + pause >= end
+        if is_over or not read.is_retryable or (is_unknown and request.is_unsafe):
             raise read
         attempt += 1
         yield pause
 
 
-def url_of(base: str, request: Request) -> str:
-    query = {name: value for name, value in request.query.items() if value is not None and value is not False}
-    text = str(httpx.QueryParams(query))
-    return base + BASE + request.path + (("&" if "?" in request.path else "?") + text if text else "")
+def backoff(attempt: int, error: KvError | None = None) -> float:
+    """The pause after a failed attempt, counted from 0. It comes on top of `Retry-After`, so that clients do not return together."""
+    asked = min(error.retry_after, SECONDS_MAX) if error else 0
+    return asked + min(FIRST_PAUSE * 2.0 ** min(attempt, 10), PAUSE_MAX) * random.uniform(0.5, 1)
+
+
+def target_of(path: str, query: Mapping[str, Any]) -> str:
+    """A path with its query, less the parameters that are None or False."""
+    for value in query.values():
+        check_whole(value)
+    text = str(httpx.QueryParams({name: value for name, value in query.items() if value is not None and value is not False}))
+    return path + (("&" if "?" in path else "?") + text if text else "")
 
 
 def base_of(url: str) -> str:
@@ -96,20 +116,28 @@ def base_of(url: str) -> str:
 
 def _unanswered(error: httpx.RequestError) -> KvError:
     is_late = isinstance(error, httpx.TimeoutException)
+    is_untrusted = isinstance(error, httpx.ConnectError) and _is_untrusted(error)
+    is_malformed = isinstance(error, httpx.LocalProtocolError)
     # Without a connection nothing was sent.
-    was_sent = not isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout))
+    was_sent = not is_malformed and not isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError))
     reason = "it took too long" if is_late else str(error) or type(error).__name__
+    advice = "; check the URL, and name a private authority in verify=" if is_untrusted else ""
     failed = KvError(
-        f"no answer from {error.request.url}: {reason}",
+        f"no answer from {error.request.url}: {reason}{advice}",
         code="timeout" if is_late else "unreachable",
         outcome="unknown" if was_sent else "not_applied",
-        is_retryable=True,
+        is_retryable=not (is_untrusted or is_malformed),
     )
     failed.__cause__ = error
     return failed
 
 
-def _read(answer: httpx.Response, may_be_absent: bool) -> Any:
+def _is_untrusted(error: BaseException) -> bool:
+    """Whether a TLS handshake failed as it would each time: for the certificate, or since the server speaks plain HTTP."""
+    return re.search("CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE", str(error)) is not None
+
+
+def _read(answer: httpx.Response, absent: str | None) -> Any:
     if answer.status_code == 204:
         return {}
     try:
@@ -119,7 +147,7 @@ def _read(answer: httpx.Response, may_be_absent: bool) -> Any:
     if answer.is_success and said is not None:
         return said
     error = _refused(answer, said if isinstance(said, dict) else {})
-    return None if may_be_absent and error.code == "key-not-found" else error
+    return None if error.code == absent else error
 
 
 def _refused(answer: httpx.Response, said: dict[str, Any]) -> KvError:
@@ -134,15 +162,19 @@ def _refused(answer: httpx.Response, said: dict[str, Any]) -> KvError:
         status=status,
         outcome=said.get("outcome") or ("unknown" if status >= 500 or answer.is_success else "not_applied"),
         is_retryable=status in RETRYABLE,
-        retry_after=_seconds(answer.headers.get("Retry-After")),
-        errors=said.get("errors"),
+        retry_after=_retry_after(answer.headers),
+        errors=said.get("errors") if is_problem else None,
+        reason=said.get("reason"),
         request_id=said.get("request_id"),
     )
 
 
-def _seconds(text: str | None) -> float:
+def _retry_after(headers: httpx.Headers) -> float:
+    """Seconds. A date is compared with the server's own clock."""
+    text = headers.get("Retry-After", "0")
     try:
-        seconds = float(text or 0)
+        seconds = float(text)
     except ValueError:
-        return 0
-    return seconds if math.isfinite(seconds) else 0
+        then, now = parsedate_tz(text), parsedate_tz(headers.get("Date", ""))
+        seconds = mktime_tz(then) - (mktime_tz(now) if now else time.time()) if then else 0
+    return max(seconds, 0) if math.isfinite(seconds) else 0

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import os
 import threading
+import time
+from contextlib import suppress
 from types import TracebackType
-from typing import Any, Callable
 
 from . import calls
 from .errors import KvError, LeaseLost
-from .exchange import Flow, Options
-from .values import Value, wire_condition
+from .exchange import Flow, Options, Run
+from .values import Duration, Value, seconds_of, wire_condition, wire_ttl
 
 
 class _Lease:
@@ -18,21 +21,29 @@ class _Lease:
 
     token: int
 
-    def __init__(self, run: Callable[[Flow[Any]], Any], options: Options, key: str, ttl: int, wait: float, value: Value) -> None:
+    def __init__(self, run: Run, options: Options, key: str, ttl: Duration, wait: Duration, value: Value) -> None:
         self.key = key
         self._run = run
         self._options = options
-        self._ttl = ttl
-        self._acquire = calls.acquire(options, key, value, ttl, wait)
+        self._ttl: int = wire_ttl(ttl)
+        self._acquire = calls.acquire(options, key, value, self._ttl, seconds_of(wait))
         self._held: calls.Held
         self._cause: KvError | None = None
 
     def _begin(self, held: calls.Held) -> None:
         self._held = held
         self.token = held.revision
+        self._process = os.getpid()
+
+    def _is_inherited(self) -> bool:
+        """Whether this is a child that was forked in the block. The parent renews the lease, and gives it back."""
+        return self._process != os.getpid()
+
+    def _until_renewal(self) -> float:
+        return max(self._held.until - self._ttl * 2 / 3 - time.monotonic(), 0)
 
     def _renew(self) -> Flow[calls.Held]:
-        return calls.renew(self.key, self._ttl, self._held)
+        return calls.renew(Options(self._held.until - time.monotonic(), math.inf), self.key, self._ttl, self._held)
 
     def _release(self) -> Flow[bool]:
         return calls.delete(self._options, self.key, wire_condition(self._held.revision, False, False))
@@ -52,6 +63,8 @@ class Lease(_Lease):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        if self._is_inherited():
+            return
         self._ended.set()
         self._thread.join()
         self.check()
@@ -62,11 +75,15 @@ class Lease(_Lease):
 
     def check(self) -> None:
         """Raises `LeaseLost` where it was lost."""
+        if self._is_inherited():
+            entry = self._run(calls.get(self._options, self.key))
+            if entry is None or entry.created_at != self._held.created_at:
+                raise LeaseLost(f"the lease {self.key!r} was lost, or given back by process {self._process}")
         if self._cause is not None:
             raise self._lost() from self._cause
 
     def _keep(self) -> None:
-        while not self._ended.wait(self._ttl / 3):
+        while not self._ended.wait(self._until_renewal()):
             try:
                 self._held = self._run(self._renew())
             except KvError as error:
@@ -87,6 +104,8 @@ class AsyncLease(_Lease):
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        if self._is_inherited():
+            return
         self._ended.set()
         if self._cause is not None:
             # From Python 3.11 on a task counts who cancels it, and another may have done so too.
@@ -101,11 +120,10 @@ class AsyncLease(_Lease):
 
     async def _keep(self) -> None:
         while True:
-            try:
-                await asyncio.wait_for(self._ended.wait(), self._ttl / 3)
+            with suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(self._ended.wait(), self._until_renewal())
+            if self._ended.is_set():
                 return
-            except asyncio.TimeoutError:
-                pass
             try:
                 self._held = await self._run(self._renew())
             except KvError as error:

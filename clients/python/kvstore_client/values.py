@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-import json
+import math
+import operator
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime
-from typing import Any, Generic, Optional, TypeVar
+from datetime import datetime, timedelta
+from typing import Any, Generic, Optional, TypeVar, Union
+
+from .json_forms import to_json
 
 T = TypeVar("T")
 #: A text, bytes, or anything that JSON has a form for.
 Value = Any
+#: Seconds, or a timedelta.
+Duration = Union[float, timedelta]
 BYTES = (bytes, bytearray, memoryview)
 
 
@@ -64,9 +69,9 @@ def entry_of(wire: Mapping[str, Any]) -> Entry[Any]:
         value=b64decode(value) if wire.get("encoding") == "base64" else value,
         version=wire["version"],
         revision=wire["revision"],
-        created_at=_time(wire["created_at"]),
-        updated_at=_time(wire["updated_at"]),
-        expires_at=_time(wire["expires_at"]) if "expires_at" in wire else None,
+        created_at=time_of(wire["created_at"]),
+        updated_at=time_of(wire["updated_at"]),
+        expires_at=time_of(wire["expires_at"]) if "expires_at" in wire else None,
         content_type=wire.get("content_type"),
     )
 
@@ -76,9 +81,46 @@ def change_of(wire: Mapping[str, Any]) -> Change[Any]:
     return Change(wire["type"], wire["key"], wire["revision"], entry)
 
 
-def to_json(document: Any) -> str:
-    """JSON, or a TypeError or ValueError where it has no form for the value."""
-    return json.dumps(document, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+def seconds_of(duration: Duration) -> float:
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
+def wire_ttl(ttl: Any) -> Any:
+    """A time to live in whole seconds, rounded up. None, "keep" and what the server refuses stay as they are."""
+    seconds = seconds_of(ttl)
+    return math.ceil(seconds) if isinstance(seconds, float) and math.isfinite(seconds) else seconds
+
+
+def check_whole(key: object) -> None:
+    """Refuses a lone surrogate in a key: with U+FFFD in its place two keys could become one."""
+    if isinstance(key, str) and not key.isascii() and any("\ud800" <= character <= "\udfff" for character in key):
+        raise ValueError(f"{key!r} has half a character, or bytes that are not UTF-8")
+
+
+def check_key(key: str, what: str = "key") -> None:
+    if not isinstance(key, str) or not key:
+        raise ValueError(f"a {what} is a str that is not empty; got {key!r}")
+    check_whole(key)
+
+
+def check_count(name: str, count: int) -> None:
+    if not isinstance(count, int) or count < 1:
+        raise ValueError(f"{name} is a whole number from 1 up; got {count!r}")
+
+
+def name_of(name: Any) -> str:
+    """The end of a key, from a str or a whole number."""
+    text: str = str(operator.index(name)) if hasattr(name, "__index__") else name
+    check_key(text)
+    return text
+
+
+def namespace(prefix: str, name: str) -> str:
+    """The prefix of the keys of a queue or a limiter."""
+    check_key(name, "name")
+    if ":" in name:
+        raise ValueError(f"a name has no colon; got {name!r}")
+    return f"{prefix}{name}:"
 
 
 def wire_value(value: Value) -> dict[str, Any]:
@@ -101,6 +143,8 @@ def wire_condition(if_revision: int | None, if_absent: bool, if_present: bool) -
 def wire_item(item: Mapping[str, Any]) -> dict[str, Any]:
     """An item of a batch as it travels. The server refuses members that it does not know."""
     wire = {name: value for name, value in item.items() if name not in ("if_revision", "if_absent", "if_present")}
+    check_whole(wire.get("key"))
+    wire.update({name: wire_ttl(wire[name]) for name in ("ttl", "initial_ttl") if name in wire})
     if "value" in wire:
         wire.update(wire_value(wire["value"]))
     if "if_revision" in item and not isinstance(item["if_revision"], int):
@@ -109,6 +153,6 @@ def wire_item(item: Mapping[str, Any]) -> dict[str, Any]:
     return {**wire, **condition}
 
 
-def _time(text: str) -> datetime:
+def time_of(text: str) -> datetime:
     # Python 3.9 and 3.10 don't read the Z.
     return datetime.fromisoformat(text.replace("Z", "+00:00"))

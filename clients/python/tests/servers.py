@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 import threading
 import time
+import unittest
 from collections.abc import Mapping
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -17,26 +18,31 @@ from pathlib import Path
 from typing import Any, Callable, Optional
 from urllib.parse import urlsplit
 
+from kvstore_client import AsyncKvStore, KvStore
+
 BINARY = os.environ.get("KVSTORE", str(Path(__file__).parents[3] / "target/debug/kvstore"))
 DEADLINE = 60
+TOKEN = "a-token-of-20-letters"
 
 
 class Server:
     """A server whose data lie in a folder of its own. It can be restarted, and has the same URL then."""
 
-    def __init__(self, environment: Mapping[str, str] = {}) -> None:
+    def __init__(self, environment: Mapping[str, str] = {}, *flags: str) -> None:
         self._folder = tempfile.TemporaryDirectory(prefix="kvstore-python-")
+        self.data = Path(self._folder.name, "data")
+        self._flags = flags
         self._environment = {"PATH": os.environ["PATH"], **environment}
         self.url = ""
         self.start()
 
     def start(self) -> None:
-        listen = self.url[len("http://") :] or "127.0.0.1:0"
-        command = [BINARY, "serve", "--listen", listen, "--data-dir", f"{self._folder.name}/data"]
+        listen = urlsplit(self.url).netloc or "127.0.0.1:0"
+        command = [BINARY, "serve", "--listen", listen, "--data-dir", str(self.data), *self._flags]
         self._process = subprocess.Popen(command, env=self._environment, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True)
         assert self._process.stderr is not None
         for line in self._process.stderr:
-            found = re.search(r"API +(http://[^/]+)", line)
+            found = re.search(r"API +(https?://[^/]+)", line)
             self.url = found[1] if found else self.url
             if "Ctrl-C" in line:
                 # What it says later is not read by anybody, and must not fill the pipe.
@@ -55,6 +61,20 @@ class Server:
     def end(self) -> None:
         self.kill()
         self._folder.cleanup()
+
+
+class WithServer(unittest.IsolatedAsyncioTestCase):
+    server: Server
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.server = Server({"KVSTORE_TOKEN": TOKEN})
+        cls.addClassCleanup(cls.server.end)
+
+    def setUp(self) -> None:
+        self.kv = KvStore(self.server.url, token=TOKEN)
+        self.addCleanup(self.kv.close)
+        self.async_kv = AsyncKvStore(self.server.url, token=TOKEN)
 
 
 class Mock:

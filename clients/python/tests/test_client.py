@@ -13,22 +13,7 @@ import httpx
 
 from kvstore_client import AsyncKvStore, ConditionFailed, KvError, KvStore, LeaseLost
 
-from .servers import Server, cutting_proxy, eventually, scripted
-
-TOKEN = "a-token-of-20-letters"
-
-
-class WithServer(unittest.IsolatedAsyncioTestCase):
-    server: Server
-
-    @classmethod
-    def setUpClass(cls) -> None:
-        cls.server = Server({"KVSTORE_TOKEN": TOKEN})
-        cls.addClassCleanup(cls.server.end)
-
-    def setUp(self) -> None:
-        self.kv = KvStore(self.server.url, token=TOKEN)
-        self.addCleanup(self.kv.close)
+from .servers import TOKEN, Server, WithServer, cutting_proxy, eventually, scripted
 
 
 class Repeats(WithServer):
@@ -236,6 +221,8 @@ class Mistakes(WithServer):
     def test_both_clients_take_the_same(self) -> None:
         def calls(client: type) -> dict[str, str]:
             methods = {name: method for name, method in vars(client).items() if not name.startswith("_")}
-            return {name: str(inspect.signature(method)).replace("Async", "") for name, method in methods.items()}
+            return {
+                name: str(inspect.signature(method)).replace("Async", "").replace("Awaitable[T]", "T") for name, method in methods.items()
+            }
 
         self.assertEqual(calls(KvStore), calls(AsyncKvStore))

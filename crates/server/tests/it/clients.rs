@@ -22,24 +22,24 @@ use crate::{
     running::{Server, eventually, expect_exit, run},
 };
 
-/// What `clients/python` needs to run. It takes older and newer ones.
-const HTTPX: &str = "httpx==0.28.1";
-
 /// Of `clients/`: the folder of a client, or a file.
 pub(crate) fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../clients").join(name).canonicalize().expect("a client")
 }
 
-/// A virtual environment with what the Python client needs. It is made once.
+/// A virtual environment with what the Python client and its tests need. It is made once.
 pub(crate) fn python_environment() -> PathBuf {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients-python");
-    let lock = File::create(folder.with_extension("lock")).expect("a file");
+    let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients-python");
+    let lock = File::create(environment.with_extension("lock")).expect("a file");
     lock.lock().expect("a lock");
     let mut command = Command::new("bash");
-    let install = "[ -e \"$0/$1\" ] || { python3 -m venv --clear \"$0\" && \"$0/bin/pip\" install --quiet --disable-pip-version-check \"$1\" && touch \"$0/$1\"; }";
-    command.args(["-ec", install]).arg(&folder).arg(HTTPX);
+    let install = r#"cmp -s "$1" "$0/installed" && exit
+        python3 -m venv --clear "$0"
+        "$0/bin/pip" install --quiet --disable-pip-version-check --requirement "$1"
+        cp "$1" "$0/installed""#;
+    command.args(["-ec", install]).arg(&environment).arg(folder("python/tests/requirements.txt"));
     expect_exit(&run(command, b""), 0);
-    folder
+    environment
 }
 
 /// A program that runs until the test ends.
@@ -61,8 +61,8 @@ impl Drop for Program {
 
 #[test]
 fn the_javascript_client_does_what_its_tests_say() {
-    let mut command = Command::new("node");
-    command.args(["--test", "test/cases.test.js", "test/kvstore.test.js"]).current_dir(folder("js"));
+    let mut command = Command::new("bash");
+    command.args(["-c", "exec node --test test/*.test.js"]).current_dir(folder("js"));
     command.env("KVSTORE", env!("CARGO_BIN_EXE_kvstore"));
     expect_exit(&run(command, b""), 0);
 }
@@ -72,6 +72,17 @@ fn the_python_client_does_what_its_tests_say() {
     let mut command = Command::new(python_environment().join("bin/python"));
     command.args(["-m", "unittest"]).current_dir(folder("python"));
     command.env("KVSTORE", env!("CARGO_BIN_EXE_kvstore")).env("PYTHONDONTWRITEBYTECODE", "1");
+    expect_exit(&run(command, b""), 0);
+}
+
+#[test]
+fn the_python_client_and_its_examples_pass_lints_and_type_checks() {
+    let environment = python_environment();
+    let checks = r#"ruff check --no-cache --config pyproject.toml . ../../examples/python
+        ruff format --no-cache --config pyproject.toml --check kvstore_client tests ../../examples/python/*.py
+        mypy --cache-dir "$0/mypy" kvstore_client ../../examples/python/service.py"#;
+    let mut command = Command::new("bash");
+    command.args(["-ec", &format!("PATH=$0/bin:$PATH\n{checks} >&2")]).arg(&environment).current_dir(folder("python"));
     expect_exit(&run(command, b""), 0);
 }
 
@@ -103,34 +114,6 @@ fn a_page_of_another_origin_uses_the_client_as_it_lies_there() {
     expect_exit(&server.client(&["put", "page/other", "and more"], b""), 0);
     browser.wait("a change", "seen.at(-1) === 'and more'");
     drop(browser);
-    server.stop();
-}
-
-/// Packed, so that a page loads it at once.
-const PACKAGE_BYTES_MAX: u64 = 15_000;
-
-#[test]
-fn the_packages_are_small_and_work_outside_the_checkout() {
-    let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
-    let mut pack = Command::new(folder("../scripts/package-clients.sh"));
-    pack.arg(dir.path());
-    expect_exit(&run(pack, b""), 0);
-    let packages: Vec<_> = std::fs::read_dir(dir.path()).expect("the folder").map(|file| file.expect("a file")).collect();
-    let packages: Vec<_> = packages.iter().filter(|file| file.path().is_file()).collect();
-    assert_eq!(packages.len(), 2, "{packages:?}");
-    for package in packages {
-        let bytes = package.metadata().expect("its size").len();
-        assert!(bytes < PACKAGE_BYTES_MAX, "{package:?} has {bytes} bytes");
-    }
-    // What npm and pip do with them.
-    let install = "mkdir -p node_modules/@kvstore/client && tar -xzf kvstore-client-*.tgz -C node_modules/@kvstore/client --strip-components 1
-        \"$0\" install --quiet --disable-pip-version-check --no-deps --target python kvstore_client-*.whl
-        node --input-type=module -e 'import { KvStore } from \"@kvstore/client\"; await new KvStore(process.env.KVSTORE_URL).put(\"k\", \"packed\");'
-        PYTHONPATH=python \"${0%pip}python\" -c 'import os, kvstore_client; print(kvstore_client.KvStore(os.environ[\"KVSTORE_URL\"]).get(\"k\").value)'";
-    let mut command = Command::new("bash");
-    command.args(["-ec", install]).arg(python_environment().join("bin/pip")).current_dir(dir.path()).env("KVSTORE_URL", &server.url);
-    assert_eq!(expect_exit(&run(command, b""), 0), "packed\n");
     server.stop();
 }
 

@@ -11,6 +11,7 @@ mod certificates;
 mod changes;
 mod check;
 mod chromium;
+mod client_packages;
 mod clients;
 mod cluster_feed;
 mod cluster_growth;

@@ -1,0 +1,124 @@
+/** A job queue of entries and leases, shared with the Python client. docs/recipes.md has the layout of its keys. */
+
+import { backoffMs, sleep } from "./backoff.js";
+import { ConditionFailed } from "./errors.js";
+import { CALL, callOptions, check, checkCount, namespace } from "./options.js";
+import { randomId } from "./transport.js";
+import { wireValue } from "./values.js";
+
+const FIRST_SCAN_KEYS = 32;
+/** An idle worker's backoff ends at this step, below a second. */
+const IDLE_STEPS_MAX = 3;
+const BACKOFF_MS_MAX = 3_600_000;
+
+/** Keeps the order of jobs that are added in one millisecond. */
+let added = 0;
+
+export class Queue {
+  #kv;
+  #prefix;
+  #options;
+
+  constructor(kv, name, options) {
+    check(options, ["prefix", "attempts", "backoffMs", "leaseTtl"]);
+    const { prefix = "queue:", attempts = 5, backoffMs = 1000, leaseTtl = 30 } = options;
+    checkCount("attempts", attempts);
+    checkCount("leaseTtl", leaseTtl);
+    this.#kv = kv;
+    this.#prefix = namespace(prefix, name);
+    this.#options = { attempts, backoffMs, leaseTtl };
+  }
+
+  item(task, options = {}) {
+    check(options, ["delayMs"]);
+    // Refuses undefined, which JSON would leave out.
+    wireValue(task);
+    const id = (added++ % 2 ** 32).toString(16).padStart(8, "0") + randomId().slice(8);
+    return { key: this.#dueKey(id, options.delayMs ?? 0), value: { task, attempts: 0 } };
+  }
+
+  async add(task, options = {}) {
+    check(options, ["delayMs", ...CALL]);
+    const { key, value } = this.item(task, { delayMs: options.delayMs });
+    await this.#kv.put(key, value, callOptions(options));
+    return idOf(key);
+  }
+
+  failed() {
+    return this.#kv.list({ prefix: `${this.#prefix}failed:` });
+  }
+
+  async work(handle, options = {}) {
+    check(options, ["signal", "untilEmpty", "onError"]);
+    if (typeof handle !== "function") throw new TypeError("work takes a function");
+    const { signal, untilEmpty, onError = (error, job) => console.error(`${this.#prefix}${job?.id ?? ""}`, error) } = options;
+    for (let idle = 0; !signal?.aborted; idle++) {
+      let failure;
+      try {
+        const { free, isEmpty } = await this.#scan(signal);
+        if (isEmpty && untilEmpty) return;
+        if (await this.#takeOne(free, handle, onError)) idle = -1;
+      } catch (error) {
+        if (error === signal?.reason) return;
+        if (untilEmpty && error?.isRetryable === false) throw error;
+        onError((failure = error));
+      }
+      if (idle >= 0) await sleep(backoffMs(failure ? idle : Math.min(idle, IDLE_STEPS_MAX), failure), signal).catch(() => {});
+    }
+  }
+
+  #dueKey(id, delayMs) {
+    return `${this.#prefix}due:${new Date(Date.now() + delayMs).toISOString()}:${id}`;
+  }
+
+  /** The first jobs that are due and have no lease. Leases sort before jobs, so one range has both. */
+  async #scan(signal) {
+    const [start, end, now] = [`${this.#prefix}active:`, `${this.#prefix}due:~`, this.#dueKey("~", 0)];
+    for (let limit = FIRST_SCAN_KEYS; ; limit *= 4) {
+      const keys = [];
+      for await (const { key } of this.#kv.list({ start, end, limit, keysOnly: true, signal })) keys.push(key);
+      const active = new Set(keys.filter((key) => key.startsWith(start)).map(idOf));
+      const free = keys.filter((key) => key <= now && !active.has(idOf(key)));
+      if (free.length || keys.length < limit || keys.at(-1) > now) return { free, isEmpty: keys.length === active.size };
+    }
+  }
+
+  /** Tries the oldest job, then others at random, so that workers do not follow each other. */
+  async #takeOne(free, handle, onError) {
+    for (let at = 0; free.length; at = Math.floor(Math.random() * free.length)) {
+      const [key] = free.splice(at, 1);
+      try {
+        const options = { ttl: this.#options.leaseTtl };
+        await this.#kv.lease(`${this.#prefix}active:${idOf(key)}`, options, (lease) => this.#run(key, handle, lease.signal, onError));
+        return true;
+      } catch (error) {
+        if (!(error instanceof ConditionFailed)) throw error;
+      }
+    }
+  }
+
+  async #run(key, handle, signal, onError) {
+    const { attempts, backoffMs: firstDelayMs, leaseTtl } = this.#options;
+    const patient = { timeoutMs: leaseTtl * 1000, retries: Infinity };
+    // The new version counts this attempt, also if the process dies.
+    const entry = await this.#kv.touch(key, null, patient);
+    if (!entry) return;
+    signal.throwIfAborted();
+    const { task, attempts: earlier = 0 } = entry.value ?? {};
+    const job = { id: idOf(key), attempt: earlier + entry.version - 1, signal };
+    try {
+      if (job.attempt > attempts) throw new Error("its last worker ended without a result");
+      await handle(task, job);
+    } catch (error) {
+      const delayMs = Math.min(firstDelayMs * 2 ** Math.min(job.attempt - 1, 32), BACKOFF_MS_MAX);
+      const next = job.attempt < attempts ? this.#dueKey(job.id, delayMs) : `${this.#prefix}failed:${job.id}`;
+      const value = { task, attempts: Math.min(job.attempt, attempts), error: String(error) };
+      onError(error, job);
+      await this.#kv.batch([{ key, delete: true, ifRevision: entry.revision }, { key: next, value }], patient);
+      return;
+    }
+    await this.#kv.delete(key, patient);
+  }
+}
+
+const idOf = (key) => key.slice(key.lastIndexOf(":") + 1);

@@ -1,0 +1,19 @@
+/** What TypeScript has to take, and to refuse. It is checked as an ES module, and again as CommonJS; it is not run. */
+
+import { ConditionFailed, KvStore } from "@kvstore/client";
+import { useLive } from "@kvstore/client/react";
+
+export async function use(kv = new KvStore("/", { fetch })) {
+  const stored = await kv.put("picture", new Blob([]));
+  const picture = new Blob([stored.bytes(), stored.value]);
+  const queue = kv.queue<{ to: string }>("mail");
+  await kv.batch([queue.item({ to: "ada" }, { delayMs: 1 })]);
+  await queue.work((task, job) => task.to.repeat(job.attempt));
+  // @ts-expect-error: not a task of this queue
+  await queue.add({ from: "ada" });
+  // @ts-expect-error: not a right
+  await kv.createToken("ada", { rights: ["reed"] });
+  const count: number = await kv.cached("count", { ttl: 1 }, () => kv.putMany(new Map([["a", 1]])));
+  const titles: string[] = useLive<{ title: string }>(kv, "todo/").entries.map(({ value }) => value.title);
+  return [picture, count, titles, (await kv.limiter("login", { limit: 1, windowMs: 1 }).hit(1)).allowed, ConditionFailed];
+}

@@ -1,0 +1,220 @@
+"""A job queue of entries and leases, shared with the JavaScript client. docs/recipes.md has the layout of its keys."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import itertools
+import logging
+import math
+import random
+import secrets
+import threading
+from collections.abc import Awaitable
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from typing import Any, Callable
+
+from . import calls
+from .errors import ConditionFailed, KvError, LeaseLost
+from .exchange import Flow, Options, Run, backoff
+from .lease import AsyncLease, Lease
+from .values import Duration, Entry, Value, check_count, namespace, seconds_of, wire_ttl
+
+FIRST_SCAN_KEYS = 32
+#: An idle worker's backoff ends at this step, below a second.
+IDLE_STEPS_MAX = 3
+BACKOFF_MAX = 3600
+
+log = logging.getLogger("kvstore_client")
+#: Keeps the order of jobs that are added in one millisecond.
+_added = itertools.count()
+
+
+@dataclass(frozen=True)
+class _Attempt:
+    key: str
+    revision: int
+    task: Value
+    number: int
+
+
+class _Queue:
+    """All that both queues decide, as flows."""
+
+    def __init__(self, run: Run, options: Options, name: str, prefix: str, attempts: int, backoff: Duration, lease_ttl: Duration) -> None:
+        self._run = run
+        self._options = options
+        self._prefix = namespace(prefix, name)
+        self._attempts = attempts
+        self._first_delay = seconds_of(backoff)
+        self._lease_ttl: int = wire_ttl(lease_ttl)
+        check_count("attempts", attempts)
+        check_count("lease_ttl", self._lease_ttl)
+        self._patient = Options(timeout=self._lease_ttl, retries=math.inf)
+
+    def item(self, task: Value, *, delay: Duration = 0) -> dict[str, Any]:
+        """A job as an item of a batch, to add it together with other writes."""
+        job = f"{next(_added) % 2**32:08x}{secrets.token_hex(12)}"
+        return {"key": self._due_key(job, seconds_of(delay)), "value": {"task": task, "attempts": 0}}
+
+    def _add(self, task: Value, delay: Duration) -> Flow[str]:
+        item = self.item(task, delay=delay)
+        yield from calls.put(self._options, item["key"], item["value"], None, None, {})
+        return _id_of(item["key"])
+
+    def _failed(self) -> Flow[list[Entry[Any]]]:
+        return calls.Pages(self._options, {"prefix": f"{self._prefix}failed:"}, None).all()
+
+    def _due_key(self, job: str, delay: float) -> str:
+        due = (datetime.now(timezone.utc) + timedelta(seconds=delay)).isoformat(timespec="milliseconds")
+        return f"{self._prefix}due:{due.replace('+00:00', 'Z')}:{job}"
+
+    def _lease_key(self, key: str) -> str:
+        return f"{self._prefix}active:{_id_of(key)}"
+
+    def _scan(self) -> Flow[list[str] | None]:
+        """The first jobs that are due and have no lease; None where there is no job. Leases sort before jobs, so one range has both."""
+        start, now = f"{self._prefix}active:", self._due_key("~", 0)
+        query = {"start": start, "end": f"{self._prefix}due:~", "keys_only": True}
+        limit = FIRST_SCAN_KEYS
+        while True:
+            keys = [entry.key for entry in (yield from calls.Pages(self._options, query, limit).all())]
+            active = {_id_of(key) for key in keys if key.startswith(start)}
+            free = [key for key in keys if key <= now and _id_of(key) not in active]
+            if free or len(keys) < limit or keys[-1] > now:
+                # The oldest job, then others at random, so that workers do not follow each other.
+                return None if len(keys) == len(active) else free[:1] + random.sample(free[1:], len(free[1:]))
+            limit *= 4
+
+    def _begin(self, key: str) -> Flow[_Attempt | None]:
+        # The new version counts this attempt, also if the process dies.
+        entry = yield from calls.patch(self._patient, key, {"ttl": None}, {})
+        if entry is None:
+            return None
+        job = entry.value if isinstance(entry.value, dict) else {}
+        attempt = _Attempt(key, entry.revision, job.get("task"), job.get("attempts", 0) + entry.version - 1)
+        if attempt.number <= self._attempts:
+            return attempt
+        yield from self._finish(attempt, RuntimeError("its last worker ended without a result"))
+        return None
+
+    def _finish(self, attempt: _Attempt, error: Exception | None) -> Flow[None]:
+        if error is None:
+            yield from calls.delete(self._patient, attempt.key, {})
+            return
+        job = _id_of(attempt.key)
+        log.error("job %s%s failed at attempt %d", self._prefix, job, attempt.number, exc_info=error)
+        delay = min(self._first_delay * 2 ** min(attempt.number - 1, 32), BACKOFF_MAX)
+        key = self._due_key(job, delay) if attempt.number < self._attempts else f"{self._prefix}failed:{job}"
+        value = {"task": attempt.task, "attempts": min(attempt.number, self._attempts), "error": f"{type(error).__name__}: {error}"}
+        items: list[dict[str, Any]] = [{"key": attempt.key, "delete": True, "if_revision": attempt.revision}, {"key": key, "value": value}]
+        yield from calls.batch(self._patient, items)
+
+    def _pause_after(self, error: KvError | LeaseLost, idle: int, until_empty: bool) -> float:
+        if until_empty and isinstance(error, KvError) and not error.is_retryable:
+            raise error
+        log.error("the worker of %s goes on after an error: %s", self._prefix, error)
+        return backoff(idle, error if isinstance(error, KvError) else None)
+
+
+class Queue(_Queue):
+    """A job queue for threads."""
+
+    def add(self, task: Value, *, delay: Duration = 0) -> str:
+        """Adds a job, whose task is JSON. Gives its id."""
+        return str(self._run(self._add(task, delay)))
+
+    def failed(self) -> list[Entry[Any]]:
+        """The jobs that have used up their attempts, with `task`, `attempts` and `error`. They stay until they are deleted."""
+        return list(self._run(self._failed()))
+
+    def work(self, handle: Callable[[Any], object], *, stop: threading.Event | None = None, until_empty: bool = False) -> None:
+        """Runs one job after the other, each at least once, until `stop` is set. Errors are logged, and a job that raises is retried."""
+        if inspect.iscoroutinefunction(handle):
+            raise TypeError("a coroutine function needs the queue of an AsyncKvStore")
+        stop = stop or threading.Event()
+        idle = 0
+        while not stop.is_set():
+            try:
+                free = self._run(self._scan())
+                if free is None and until_empty:
+                    return
+                if any(self._take(key, handle) for key in free or []):
+                    idle = 0
+                    continue
+                pause = backoff(min(idle, IDLE_STEPS_MAX))
+            except (KvError, LeaseLost) as error:
+                pause = self._pause_after(error, idle, until_empty)
+            idle += 1
+            stop.wait(pause)
+
+    def _take(self, key: str, handle: Callable[[Any], object]) -> bool:
+        with suppress(ConditionFailed), Lease(self._run, self._options, self._lease_key(key), self._lease_ttl, 0, "held") as lease:
+            attempt = self._run(self._begin(key))
+            if attempt is not None:
+                lease.check()
+                failure = None
+                try:
+                    if inspect.isawaitable(handle(attempt.task)):
+                        raise TypeError("the handler returned an awaitable, which needs the queue of an AsyncKvStore")
+                except Exception as error:
+                    failure = error
+                self._run(self._finish(attempt, failure))
+            return True
+        return False
+
+
+class AsyncQueue(_Queue):
+    """A job queue for asyncio."""
+
+    async def add(self, task: Value, *, delay: Duration = 0) -> str:
+        """Adds a job, whose task is JSON. Gives its id."""
+        return str(await self._run(self._add(task, delay)))
+
+    async def failed(self) -> list[Entry[Any]]:
+        """The jobs that have used up their attempts, with `task`, `attempts` and `error`. They stay until they are deleted."""
+        return list(await self._run(self._failed()))
+
+    async def work(
+        self, handle: Callable[[Any], Awaitable[object]], *, stop: asyncio.Event | None = None, until_empty: bool = False
+    ) -> None:
+        """Runs one job after the other, each at least once, until `stop` is set. Errors are logged, and a job that raises is retried."""
+        stop = stop or asyncio.Event()
+        idle = 0
+        while not stop.is_set():
+            try:
+                free = await self._run(self._scan())
+                if free is None and until_empty:
+                    return
+                if await self._take_one(free or [], handle):
+                    idle = 0
+                    continue
+                pause = backoff(min(idle, IDLE_STEPS_MAX))
+            except (KvError, LeaseLost) as error:
+                pause = self._pause_after(error, idle, until_empty)
+            idle += 1
+            with suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(stop.wait(), pause)
+
+    async def _take_one(self, free: list[str], handle: Callable[[Any], Awaitable[object]]) -> bool:
+        for key in free:
+            with suppress(ConditionFailed):
+                async with AsyncLease(self._run, self._options, self._lease_key(key), self._lease_ttl, 0, "held"):
+                    attempt = await self._run(self._begin(key))
+                    if attempt is not None:
+                        failure = None
+                        try:
+                            result = handle(attempt.task)
+                            if inspect.isawaitable(result):
+                                await result
+                        except Exception as error:
+                            failure = error
+                        await self._run(self._finish(attempt, failure))
+                return True
+        return False
+
+
+def _id_of(key: str) -> str:
+    return key.rpartition(":")[2]

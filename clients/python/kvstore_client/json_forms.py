@@ -1,0 +1,85 @@
+"""JSON forms of what `json` does not know: times, UUIDs, and the values of NumPy and pandas, which are not imported here."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Iterable, Mapping
+from datetime import date, time, timedelta
+from functools import lru_cache
+from typing import Any
+from uuid import UUID
+
+
+def to_json(document: Any) -> str:
+    """JSON, or a TypeError or ValueError where it has no form for the value. A lone surrogate becomes U+FFFD."""
+    try:
+        text = json.dumps(document, allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_form)
+    except ValueError as error:
+        if "Out of range float" not in str(error):
+            raise
+        advice = "use None, or pass a Series or DataFrame of pandas as it is: its missing values become null"
+        raise ValueError(f"JSON has no form for NaN and infinity; {advice}") from None
+    return text if text.isascii() else text.encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace")
+
+
+def pairs_of(values: Any) -> Iterable[tuple[Any, Any]]:
+    """Names and values of a mapping, of pairs, or of a Series or DataFrame by its index."""
+    if _is(values, "pandas", "DataFrame"):
+        return zip(_labels(values.index), _form(values))
+    if _is(values, "pandas", "Series"):
+        return _form(values).items()  # type: ignore[no-any-return]
+    return dict(values).items()
+
+
+def _form(value: Any) -> Any:
+    if _is(value, "pandas", "NaTType") or _is(value, "pandas", "NAType"):
+        return None
+    if isinstance(value, (date, time)):
+        return value.isoformat()
+    if isinstance(value, timedelta):
+        seconds = f"{abs(value.total_seconds()):f}".rstrip("0").rstrip(".")
+        return f"{'-' if value < timedelta() else ''}PT{seconds}S"
+    if isinstance(value, UUID):
+        return str(value)
+    if isinstance(value, Mapping):
+        return dict(value)
+    if _is(value, "pandas", "DataFrame"):
+        # By columns, since a row as a Series has one type for all: whole numbers would become floats.
+        columns = [[_cell(cell) for cell in column] for _, column in value.items()]
+        names = _labels(value.columns)
+        return [dict(zip(names, row)) for row in zip(*columns)] if columns else [{} for _ in value.index]
+    if _is(value, "pandas", "Series"):
+        return dict(zip(_labels(value.index), map(_cell, value)))
+    if _is(value, "numpy", "datetime64"):
+        return None if str(value) == "NaT" else str(value)
+    if _is(value, "numpy", "ndarray"):
+        # `tolist` would make bare numbers of times.
+        return value.tolist() if value.dtype.kind not in "mM" else list(value)
+    if _is(value, "numpy", "generic") and value.dtype.kind in "biuf":
+        return float(value) if value.dtype.kind == "f" else value.item()
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable; convert it, as with str(), float() or list()")
+
+
+def _cell(cell: Any) -> Any:
+    is_float = isinstance(cell, float) or _is(cell, "numpy", "floating")
+    return None if is_float and math.isnan(cell) else cell
+
+
+def _labels(index: Any) -> list[str]:
+    if index.nlevels > 1 or index.hasnans:
+        raise ValueError("the labels have several levels, or some are missing; make one name of each, as with set_index()")
+    labels = [label.isoformat() if isinstance(label, date) else str(label) for label in index]
+    if len(set(labels)) < len(labels):
+        raise ValueError("a label occurs twice, and one value would replace the other; make them unique, as with reset_index()")
+    return labels
+
+
+def _is(value: Any, package: str, name: str) -> bool:
+    kind: type = type(value)
+    return (package, name) in _ancestors(kind)
+
+
+@lru_cache(maxsize=256)
+def _ancestors(kind: type) -> set[tuple[str, str]]:
+    return {(ancestor.__module__.partition(".")[0], ancestor.__name__) for ancestor in kind.__mro__}
