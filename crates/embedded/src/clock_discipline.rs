@@ -72,7 +72,6 @@ pub(crate) enum Verdict {
     TurnBack(Timestamp),
 }
 
-/// The discipline of one store's time.
 pub(crate) struct ClockDiscipline {
     clock: Arc<dyn Clock>,
     trial: Option<Trial>,

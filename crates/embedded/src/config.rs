@@ -20,12 +20,9 @@ impl Default for ChangesKept {
     }
 }
 
-/// What an embedded store needs to know.
 #[derive(Debug, Clone)]
 pub struct EmbeddedConfig {
-    /// Where the data lies.
     pub data_dir: PathBuf,
-    /// How memory is divided.
     pub memory: MemoryPlan,
     /// What is read is taken out of this: the answers' part of the budget of all requests in flight.
     pub budget: Budget,
@@ -38,7 +35,6 @@ pub struct EmbeddedConfig {
 }
 
 impl EmbeddedConfig {
-    /// The defaults, in this directory.
     #[must_use]
     pub fn new(data_dir: impl Into<PathBuf>) -> Self {
         let memory = MemoryPlan::from_mb(MEMORY_MB_DEFAULT);

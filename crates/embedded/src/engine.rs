@@ -55,7 +55,6 @@ pub struct ExpiredEntry {
     pub key: Key,
 }
 
-/// What a reclaiming deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReclaimCounts {
     pub entries: usize,
@@ -63,10 +62,8 @@ pub struct ReclaimCounts {
     pub requests: usize,
 }
 
-/// Whether the disk has room for writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteAvailability {
-    /// Every write is taken.
     Enough,
     /// Hardly any room is left: deletes are taken, nothing else.
     Low(Shortage),
@@ -76,12 +73,10 @@ pub enum WriteAvailability {
     Damaged,
 }
 
-/// The disk that holds the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disk {
     /// Bytes that are free to this process.
     pub free_bytes: u64,
-    /// Bytes that the data takes.
     pub used_bytes: u64,
 }
 
@@ -202,6 +197,5 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// Gauges for metrics.
     fn stats(&self) -> EngineStats;
 }

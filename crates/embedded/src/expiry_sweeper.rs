@@ -31,7 +31,6 @@ const START_OVER_EVERY: Duration = Duration::from_secs(60);
 /// How often a wait for the committer looks whether the thread is to end.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// The handle that ends the thread.
 pub(crate) struct ExpirySweeper {
     signal: Arc<Signal>,
     thread: Mutex<Option<JoinHandle<()>>>,

@@ -21,9 +21,6 @@ pub(crate) fn copy(value: &[u8]) -> Bytes {
 }
 
 /// The same for so many bytes that are read.
-///
-/// # Errors
-/// They can't be.
 pub(crate) fn read(length: usize, mut from: impl io::Read) -> io::Result<Bytes> {
     if let Some(mut map) = map(length) {
         from.read_exact(&mut map)?;

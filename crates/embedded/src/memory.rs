@@ -18,7 +18,6 @@ use parking_lot::RwLock;
 use self::contents::{Contents, value_len};
 use crate::engine::{Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts};
 
-/// An engine in memory.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryEngine {
     contents: RwLock<Contents>,

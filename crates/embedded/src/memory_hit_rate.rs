@@ -28,12 +28,10 @@ impl Default for MemoryHitRate {
 }
 
 impl MemoryHitRate {
-    /// Whether this read should ask memory first.
     pub(crate) fn is_worth_asking(&self) -> bool {
         self.share.load(Ordering::Relaxed) >= WORTH || self.passed_over.fetch_add(1, Ordering::Relaxed) % TRY_EVERY == TRY_EVERY - 1
     }
 
-    /// Takes note of whether memory had the answer.
     pub(crate) fn note(&self, answered: bool) {
         let share = i64::from(self.share.load(Ordering::Relaxed));
         let target = if answered { i64::from(ONE) } else { 0 };

@@ -10,13 +10,11 @@ pub fn mutate(name: String) {
     let _ = NAME.set(name);
 }
 
-/// Whether this is the mutant of this name.
 #[cfg(feature = "mutants")]
 pub(crate) fn is(name: &str) -> bool {
     NAME.get().is_some_and(|own| own == name)
 }
 
-/// No mutant is built.
 #[cfg(not(feature = "mutants"))]
 pub(crate) const fn is(_: &str) -> bool {
     false

@@ -54,10 +54,6 @@ struct ReadQueue {
 }
 
 impl ReaderThreads {
-    /// Starts so many threads.
-    ///
-    /// # Errors
-    /// The system gives no thread.
     pub(crate) fn start(name: &str, threads: usize) -> std::io::Result<Self> {
         let readers = Self(Arc::default());
         for number in 0..threads {
@@ -68,9 +64,6 @@ impl ReaderThreads {
 
     /// Runs a read on one of the threads. A caller that goes away before its turn takes the read with it, and what it holds. `size` tells
     /// how many bytes it brought.
-    ///
-    /// # Errors
-    /// The queue is full, the read did not end in time, or it failed.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         size: fn(&T) -> u64,

@@ -20,7 +20,6 @@ use crate::{
     reader_threads::ReaderThreads,
 };
 
-/// The reading side of a store.
 pub(crate) struct Reads<E: Engine> {
     engine: Arc<E>,
     /// For single keys, and for pages, which hold more memory each.
@@ -35,7 +34,6 @@ pub(crate) struct Reads<E: Engine> {
 }
 
 impl<E: Engine> Reads<E> {
-    /// Starts the threads.
     pub(crate) fn start(engine: Arc<E>) -> std::io::Result<Self> {
         let (reads, scans) = (ReaderThreads::start("reader", READ_THREADS)?, ReaderThreads::start("scanner", SCAN_THREADS)?);
         let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
@@ -51,7 +49,6 @@ impl<E: Engine> Reads<E> {
         }
     }
 
-    /// Runs a read on a reader's thread.
     async fn read_from_disk<T: Send + 'static>(
         &self,
         readers: &ReaderThreads,
@@ -193,7 +190,6 @@ fn held_bytes<T>(read: &Held<T>) -> u64 {
     read.share.bytes()
 }
 
-/// Asks memory where that is worth it.
 fn ask<T>(near: &MemoryHitRate, read: impl FnOnce() -> Result<T, EngineError>) -> Result<T, EngineError> {
     if !near.is_worth_asking() {
         return Err(EngineError::WouldBlock);

@@ -19,10 +19,8 @@ pub(crate) trait State: Send + Sync {
     /// Where it is in its history.
     fn position(&self) -> Position;
 
-    /// Bytes of all idempotency records.
     fn request_bytes(&self) -> u64;
 
-    /// Which keys changed lately.
     fn recent_changes(&self) -> MutexGuard<'_, RecentChanges>;
 
     /// The stored header of a key, of an expired entry too. It may come from disk.

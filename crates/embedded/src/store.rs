@@ -19,7 +19,6 @@ use crate::{
     writer::Writer,
 };
 
-/// A store that owns its data.
 pub(crate) struct Embedded<E: Engine> {
     engine: Arc<E>,
     reads: Reads<E>,

@@ -18,7 +18,6 @@ use crate::{
     engine::{Engine, WriteAvailability},
 };
 
-/// Store time on one node.
 pub(crate) struct StoreTime {
     clock: Arc<dyn Clock>,
     /// The greatest time seen, in microseconds, times two; odd while it stands. One word, so that no reader can take a later time than
@@ -38,9 +37,6 @@ const fn unpacked(seen: i64) -> Timestamp {
 
 impl StoreTime {
     /// Begins where the last write and the clock say.
-    ///
-    /// # Errors
-    /// What is known of the clock can't be read, or written.
     pub(crate) fn start<E: Engine>(engine: &E, clock: Arc<dyn Clock>, counted: Counted) -> Result<(Self, ClockDiscipline), EngineError> {
         let last = engine.position();
         let saved = engine.meta(SAVED)?.map(|bytes| ClockRecord::decode(&bytes)).transpose()?.unwrap_or_default();

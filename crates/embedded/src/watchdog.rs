@@ -49,7 +49,6 @@ impl Report {
     }
 }
 
-/// The handle that ends the thread.
 pub(crate) struct Watchdog {
     stopped: Arc<AtomicBool>,
     thread: Mutex<Option<JoinHandle<()>>>,

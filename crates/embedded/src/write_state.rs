@@ -8,7 +8,6 @@ use crate::{
     limits::WRITE_STALL_SECONDS,
 };
 
-/// Whether a store takes writes.
 pub(crate) struct WriteState {
     pub(crate) state: StoreState,
     /// Why it refuses writes though it reads, and what to do.

@@ -16,7 +16,6 @@ use crate::{
     watchdog::Watchdog,
 };
 
-/// The writing side of a store.
 pub(crate) struct Writer<E: Engine> {
     engine: Arc<E>,
     pub(crate) committer: Arc<Committer>,

@@ -20,7 +20,6 @@ impl BootInstant {
         later.0.saturating_sub(self.0)
     }
 
-    /// This much later.
     pub(crate) fn after(self, time: Duration) -> Self {
         Self(self.0.saturating_add(time))
     }

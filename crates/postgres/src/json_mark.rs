@@ -23,9 +23,6 @@ pub(crate) fn is_doubtful(kept: &str, revision: Revision) -> bool {
 }
 
 /// The media type of a value, from the text beside it. Without the value it is what the text says.
-///
-/// # Errors
-/// The text is no media type.
 pub(crate) fn media_type_of(kept: &str, revision: Revision, value: Option<&[u8]>) -> Result<Option<MediaType>, MediaTypeError> {
     let media_type = MediaType::new(kept)?;
     let is_other = value.is_some_and(|value| is_doubtful(kept, revision) && !is_json(value));

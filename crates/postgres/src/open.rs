@@ -22,9 +22,6 @@ pub fn open_postgres(config: PostgresConfig) -> BoxFuture<'static, Result<Arc<dy
 }
 
 /// [`open_postgres`] with a clock that stands in for the database's: for tests that own time.
-///
-/// # Errors
-/// As for [`open_postgres`].
 pub fn open_postgres_at(config: PostgresConfig, clock: Arc<dyn Clock>) -> BoxFuture<'static, Result<Arc<dyn BackingStore>, OpenError>> {
     Box::pin(PostgresStore::open(config, TimeSource::Injected(clock)))
 }

@@ -8,7 +8,6 @@ use std::sync::{
 
 use kvstore_storage::metrics::CommitterMetrics;
 
-/// The state of a queued batch.
 #[derive(Default)]
 pub(crate) struct Claim(AtomicU8);
 
@@ -27,12 +26,10 @@ impl Claim {
         self.change_to(WITHDRAWN)
     }
 
-    /// Whether it was taken.
     pub(crate) fn is_taken(&self) -> bool {
         self.0.load(Ordering::Acquire) == TAKEN
     }
 
-    /// Whether it was withdrawn.
     pub(crate) fn is_withdrawn(&self) -> bool {
         self.0.load(Ordering::Acquire) == WITHDRAWN
     }

@@ -26,15 +26,12 @@ pub struct Allowance {
     values_max: u64,
 }
 
-/// Why an entry does not go in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     /// With it the values would be more than an answer may hold.
     Full {
-        /// How much that is.
         limit: u64,
     },
-    /// The budget is used up.
     NoRoom,
 }
 
@@ -112,9 +109,6 @@ pub struct ValueShare(Option<Reservation>);
 
 impl ValueShare {
     /// The access document takes none: slow clients that use the budget up must not keep a node from checking tokens.
-    ///
-    /// # Errors
-    /// [`EngineError::NoRoom`].
     pub fn take(budget: &Budget, key: &Key, value_len: u64) -> Result<Self, EngineError> {
         if value_len <= INLINE_VALUE_BYTES_MAX as u64 || key.is_of_access_document() {
             return Ok(Self(None));

@@ -14,7 +14,6 @@ use crate::{error::StoreError, store::Store};
 /// The epoch of a fence that was never opened.
 pub const FIRST_EPOCH: u64 = 1;
 
-/// A store that a cache can stand before.
 #[async_trait]
 pub trait BackingStore: Store {
     /// Takes a turn at the fence, in one transaction, and gives the fence as it is after that. What is committed by one turn is
@@ -25,15 +24,9 @@ pub trait BackingStore: Store {
     async fn fence(&self, node: NodeId, turn: &Turn) -> Result<Fence, StoreError>;
 
     /// [`Store::write`] under a cover, which is told what becomes of the write, also where the caller has gone away.
-    ///
-    /// # Errors
-    /// See [`StoreError`].
     async fn write_under(&self, batch: Arc<WriteBatch>, cover: Box<dyn Cover>) -> Result<Outcome, StoreError>;
 
     /// [`Store::restore`] in the same way.
-    ///
-    /// # Errors
-    /// See [`StoreError`].
     async fn restore_under(&self, batch: Arc<RestoreBatch>, cover: Box<dyn Cover>) -> Result<RestoreOutcome, StoreError>;
 }
 
@@ -66,7 +59,6 @@ pub struct NodeId(pub u64);
 /// What a node does at the fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Turn {
-    /// It only looks.
     Look,
     /// It enters its row, or counts up the beats in it, and says what it agrees to.
     Beat {
@@ -80,7 +72,6 @@ pub enum Turn {
     Open(Agreement),
     /// Removes the row of a node whose beats stand still, if they still do.
     Remove {
-        /// Which node.
         node: NodeId,
         /// The beats that its row was seen with.
         beats: u64,
@@ -99,7 +90,6 @@ pub struct Agreement {
     pub instance: String,
 }
 
-/// The fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fence {
     /// Tells this data on this run of its server from all other data, copies of it included. Entries of another store count for nothing.
@@ -114,17 +104,13 @@ pub struct Fence {
     pub instance: String,
     /// Store time, read in this turn.
     pub now: Timestamp,
-    /// Every node's row.
     pub nodes: Vec<FenceNode>,
 }
 
-/// A node's row at the fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceNode {
-    /// Which node.
     pub node: NodeId,
     /// How often it has taken a turn that enters its row.
     pub beats: u64,
-    /// What it agrees to.
     pub agreed: Option<Agreement>,
 }

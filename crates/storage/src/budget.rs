@@ -18,7 +18,6 @@ pub struct MemoryPlan {
     pub block_cache: u64,
     /// The part of `block_cache` that write buffers may take.
     pub write_buffers: u64,
-    /// The entry cache.
     pub entry_cache: u64,
     /// Bodies, queued batches, groups and pages in flight.
     pub in_flight: u64,
@@ -63,7 +62,6 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// A budget of this many bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
         Self(Arc::new(Counter { limit, used: AtomicU64::new(0), whole: None }))
@@ -88,7 +86,6 @@ impl Budget {
         Reservation { budget: self.clone(), bytes: 0 }
     }
 
-    /// Bytes that are taken.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.0.used.load(Ordering::Relaxed)
@@ -122,7 +119,6 @@ impl Budget {
     }
 }
 
-/// Bytes that are taken out of a budget.
 #[derive(Debug)]
 pub struct Reservation {
     budget: Budget,
@@ -151,7 +147,6 @@ impl Reservation {
         true
     }
 
-    /// Bytes that it holds.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
@@ -173,9 +168,7 @@ impl Drop for Reservation {
 /// What was read, with its share of the budget, which must be kept until all of it is sent.
 #[derive(Debug)]
 pub struct Held<T> {
-    /// What was read.
     pub value: T,
-    /// Its share.
     pub share: Reservation,
 }
 

@@ -66,7 +66,6 @@ impl Clock for SystemClock {
 pub struct ManualClock(AtomicI64);
 
 impl ManualClock {
-    /// A clock that stands at this time.
     #[must_use]
     pub const fn at(time: Timestamp) -> Self {
         Self(AtomicI64::new(time.as_micros()))
@@ -77,7 +76,6 @@ impl ManualClock {
         self.0.store(time.as_micros(), Ordering::SeqCst);
     }
 
-    /// Moves the time on.
     pub fn advance(&self, by: Duration) {
         self.0.fetch_add(i64::try_from(by.as_micros()).unwrap_or(i64::MAX), Ordering::SeqCst);
     }

@@ -6,7 +6,6 @@ use kvstore_types::DecodeError;
 
 use crate::refusal::{Reason, Refusal, RefusalClass};
 
-/// A call to a store failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
     /// The store can't serve this now. Not applied.
@@ -14,10 +13,7 @@ pub enum StoreError {
     Refused(Refusal),
     /// The values of one read are more than an answer may hold: ask for fewer keys.
     #[error("the values are larger than {limit} bytes together")]
-    TooLarge {
-        /// How much an answer may hold.
-        limit: u64,
-    },
+    TooLarge { limit: u64 },
     /// The write may have been applied or not: read before repeating it, or repeat it under its idempotency key.
     #[error("the outcome of the write is unknown: {0}")]
     Unknown(Refusal),
@@ -94,15 +90,11 @@ impl From<Shortage> for StoreError {
     }
 }
 
-/// What a disk has too little of.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Shortage {
     /// Free space is below the floor. Deletes are still taken.
     #[error("free disk space is below {floor_bytes} bytes; delete keys or make room on the disk. Deletes are still taken")]
-    Space {
-        /// The floor.
-        floor_bytes: u64,
-    },
+    Space { floor_bytes: u64 },
     /// The file system can hardly hold another file. Deletes are still taken.
     #[error("the file system has {free} free inodes left; remove small files from it. Deletes are still taken")]
     Inodes {
@@ -116,7 +108,6 @@ pub enum Shortage {
     Refused(String),
 }
 
-/// A call to an engine failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum EngineError {
     /// The answer is not in memory: ask again from a blocking thread.
@@ -127,14 +118,9 @@ pub enum EngineError {
     NoRoom,
     /// The values of one read are more than an answer may hold.
     #[error("the values are larger than {limit} bytes together")]
-    TooLarge {
-        /// How much an answer may hold.
-        limit: u64,
-    },
-    /// A stored record is damaged.
+    TooLarge { limit: u64 },
     #[error("stored data is damaged: {0}")]
     Damaged(String),
-    /// A read failed.
     #[error("reading failed: {0}")]
     Read(String),
     /// The changes after this place are not kept any more, or the place is of another store.
@@ -183,46 +169,20 @@ impl From<EngineError> for StoreError {
 /// A store can't be opened. Nothing was changed on disk.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process holds the data directory.
     #[error("the data directory {0} is in use by another process; stop it, or choose another with --data-dir")]
     InUse(PathBuf),
     /// The directory can't be made or written.
     #[error("the data directory {path} can't be used: {reason}; choose another with --data-dir")]
-    Unusable {
-        /// The directory.
-        path: PathBuf,
-        /// What the system said.
-        reason: String,
-    },
+    Unusable { path: PathBuf, reason: String },
     /// The system does not let this process use a file. The data may well be sound.
     #[error("{file} can't be used: it belongs to {owner}, and this runs as {user}. No damage was found; {cure}")]
-    NotPermitted {
-        /// The file or directory.
-        file: PathBuf,
-        /// Whose it is.
-        owner: String,
-        /// Who this process is.
-        user: String,
-        /// What to do.
-        cure: String,
-    },
-    /// The directory holds something else.
+    NotPermitted { file: PathBuf, owner: String, user: String, cure: String },
     #[error("{0} holds files, but not a kvstore data directory; choose an empty or a new directory with --data-dir")]
     NotOurs(PathBuf),
-    /// The directory was to be empty.
     #[error("{0} holds data already; choose an empty or a new directory with --data-dir")]
     HoldsData(PathBuf),
-    /// It was written by a newer version.
     #[error("the data directory {path} has format {found}; this version reads up to {known}: use a newer kvstore")]
-    Newer {
-        /// The directory.
-        path: PathBuf,
-        /// Its format.
-        found: u32,
-        /// The newest format that this version reads.
-        known: u32,
-    },
-    /// The disk has no room for a start.
+    Newer { path: PathBuf, found: u32, known: u32 },
     #[error("the disk has no room for a start: {0}. Nothing is lost; make room on it, or raise the quota, and start again")]
     Full(String),
     /// The data is damaged in a way that must not be passed over.
@@ -231,13 +191,10 @@ pub enum OpenError {
     /// What was stored may not all be there. The text says what is missing and what to do.
     #[error("{0}")]
     Incomplete(String),
-    /// Redis can't be used as it was given.
     #[error("the cache can't be used: {0}; correct REDIS_URL, or leave it out to serve without a cache")]
     Cache(String),
-    /// The database can't be used.
     #[error("{0}")]
     Database(String),
-    /// Anything else.
     #[error("the data directory can't be opened: {0}")]
     Other(String),
 }

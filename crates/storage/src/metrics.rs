@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, gauge, histogram};
 use parking_lot::Mutex;
 
-/// What each metric of this tier tells.
 const HELP: [(&str, &str); 44] = [
     ("kvstore_committer_queue_batches", "Writes that wait for the committer."),
     ("kvstore_committer_group_batches", "Batches in a commit group."),
@@ -92,12 +91,10 @@ impl CommitterMetrics {
     }
 }
 
-/// Counts expired entries that were deleted.
 pub fn reclaimed(entries: usize) {
     counter!("kvstore_reclaimed_entries_total").increment(entries as u64);
 }
 
-/// A batch that is counted.
 pub struct Waiting<'a>(&'a CommitterMetrics);
 
 impl Drop for Waiting<'_> {

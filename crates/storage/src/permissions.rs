@@ -14,7 +14,6 @@ use rustix::{
 
 use crate::error::OpenError;
 
-/// What is to be done with files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     Read,

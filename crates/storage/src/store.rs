@@ -20,21 +20,12 @@ pub const NO_CHANGES: StoreError =
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
     /// Reads one key. A value over 4 KiB holds its own share of the budget, except the access document.
-    ///
-    /// # Errors
-    /// See [`StoreError`].
     async fn read(&self, key: &Key, projection: Projection, consistency: Consistency) -> Result<Option<Entry>, StoreError>;
 
     /// Reads many keys from one snapshot, in their order.
-    ///
-    /// # Errors
-    /// See [`StoreError`].
     async fn read_many(&self, keys: &[Key], consistency: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError>;
 
     /// Reads one page.
-    ///
-    /// # Errors
-    /// See [`StoreError`].
     async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError>;
 
     /// Applies a batch, and answers once its outcome is durable. Dropping the future withdraws a batch that is still waiting;
@@ -50,6 +41,7 @@ pub trait Store: Send + Sync + 'static {
     /// [`StoreError::NotSupported`] where another system keeps the data, and makes the copies; [`StoreError::Checkpoint`] where the
     /// copy failed.
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError>;
+
     /// Restores entries with all their metadata, and answers once that is durable.
     ///
     /// # Errors
@@ -95,9 +87,6 @@ pub trait Store: Send + Sync + 'static {
     fn status(&self) -> Status;
 
     /// Reads something small through the whole data tier and says how long it took.
-    ///
-    /// # Errors
-    /// See [`StoreError`].
     async fn probe(&self) -> Result<Duration, StoreError>;
 
     /// Refuses new writes, finishes those that were taken, and releases the data. Can be called again.
@@ -128,16 +117,13 @@ pub struct Capabilities {
     pub common_snapshot: bool,
 }
 
-/// The status of a store.
 #[derive(Debug, Clone)]
 pub struct Status {
     /// The backend's name: `embedded`, `memory`, `postgres`.
     pub backend: &'static str,
-    /// Whether it serves.
     pub state: StoreState,
     /// Why it refuses writes though it reads, and what to do.
     pub problem: Option<String>,
-    /// The last applied revision.
     pub applied: Revision,
     /// Free bytes on the disk that holds the data, where there is one.
     pub disk_free_bytes: Option<u64>,
@@ -149,7 +135,6 @@ pub struct Status {
     pub cluster: Option<ClusterStatus>,
 }
 
-/// The status of a cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CacheStatus {
     /// What keeps the entries: `redis`.

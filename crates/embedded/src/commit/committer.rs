@@ -169,7 +169,6 @@ impl Committer {
         &self.progress
     }
 
-    /// Takes no more.
     pub(crate) fn close(&self) {
         self.stopping.store(true, Ordering::Release);
         self.queue.close();

@@ -19,7 +19,6 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    /// The outcome of a batch alone.
     pub(super) fn of(proposal: Proposal, outcome: Written) -> Self {
         Self { outcome, _others: Deliveries::default(), _proposal: proposal }
     }
@@ -59,7 +58,6 @@ impl Waiters {
         Deliveries(all.map(|((waiter, outcome), proposal)| (waiter, outcome, proposal)).collect()).deliver();
     }
 
-    /// Tells all the same.
     pub(super) fn refuse(self, error: &StoreError) {
         self.answer(std::iter::repeat_with(|| Err(error.clone())));
     }

@@ -13,17 +13,14 @@ use crate::{
 
 type Outcomes = Vec<Result<Outcome, EngineError>>;
 
-/// What a group came to.
 pub(crate) struct GroupEvaluation {
     /// An outcome for each batch, in their order.
     pub(crate) outcomes: Outcomes,
-    /// What all of them changed.
     pub(crate) record: CommitRecord,
     /// The latest time at which one of them was decided.
     pub(crate) decided_at: Timestamp,
 }
 
-/// Decides each batch in turn.
 pub(crate) fn evaluate_group<S: State>(state: &S, proposals: &[Proposal], proposed: Timestamp) -> GroupEvaluation {
     let mut group = Group::new(state);
     let items = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();

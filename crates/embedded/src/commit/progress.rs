@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::limits::WRITE_STALL_SECONDS;
 
-/// How far the committer is.
 #[derive(Default)]
 pub(crate) struct Progress {
     /// Grows when a job begins and when it ends: it is odd while one is under way.
@@ -27,7 +26,6 @@ impl Progress {
     }
 }
 
-/// A job that is under way.
 pub(crate) struct UnderWay<'a>(&'a Progress);
 
 impl Drop for UnderWay<'_> {

@@ -26,7 +26,6 @@ impl<J> Default for Queue<J> {
     }
 }
 
-/// Why a job was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refused {
     Full,
@@ -34,10 +33,6 @@ pub(crate) enum Refused {
 }
 
 impl<J> Queue<J> {
-    /// Queues a job.
-    ///
-    /// # Errors
-    /// As many wait as may, or the queue is closed.
     pub(crate) fn push(&self, job: J) -> Result<QueueSlot<'_, J>, Refused> {
         let mut state = self.state.lock();
         if state.is_closed {

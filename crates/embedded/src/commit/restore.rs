@@ -8,7 +8,6 @@ use crate::{
     state::State,
 };
 
-/// Decides a restore, and tells what it changes.
 pub(crate) fn restore<S: State>(
     state: &S,
     batch: &RestoreBatch,

@@ -14,16 +14,13 @@ use kvstore_storage::OpenError;
 
 use crate::disk::small_files::write_atomically;
 
-/// The first database.
 pub(super) const FIRST: &str = "db-000001";
 
-/// The name of the file.
 pub(super) const FILE: &str = "CURRENT";
 const REMOVABLE: &str = "removable ";
 const PREFIX: &str = "db-";
 const DIGITS_MIN: usize = 6;
 
-/// What the file says.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CurrentFile {
     /// The name of the database that is served.

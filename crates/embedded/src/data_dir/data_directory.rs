@@ -112,7 +112,6 @@ impl DataDirectory {
         self.is_new
     }
 
-    /// The current database's directory.
     pub(crate) fn current(&self) -> PathBuf {
         self.root.join(&self.current.lock().database)
     }
@@ -125,7 +124,6 @@ impl DataDirectory {
         self.remove_leftovers()
     }
 
-    /// The random id of these data.
     pub(crate) fn identity(&self) -> &str {
         &self.identity
     }
@@ -188,7 +186,6 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Removes a copy.
     pub(crate) fn discard(&self, copy: &Path) {
         if let Err(error) = fs::remove_dir_all(copy) {
             tracing::warn!(path = %copy.display(), %error, "a copy that is not needed could not be removed; remove it by hand");
@@ -252,7 +249,6 @@ pub fn identify(root: &Path) -> Result<String, OpenError> {
     look(root).map(|look| look.identity)
 }
 
-/// Looks at a data directory.
 pub(crate) fn look(root: &Path) -> Result<DirectoryView, OpenError> {
     let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
     check_permissions(root, Purpose::Read)?;

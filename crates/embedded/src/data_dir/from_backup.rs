@@ -70,7 +70,6 @@ impl RestoreTarget {
         Ok(target)
     }
 
-    /// Where the files of the database go.
     pub(crate) fn database(&self) -> PathBuf {
         self.root.join(FIRST)
     }

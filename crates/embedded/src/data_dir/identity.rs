@@ -65,14 +65,12 @@ pub(crate) fn begun_at(text: &str) -> Option<RecordId> {
     Some(RecordId { number: number.parse().ok()?, run: run.parse().ok()? })
 }
 
-/// A random id.
 pub(crate) fn new_id() -> io::Result<String> {
     let mut id = [0_u8; 16];
     getrandom::fill(&mut id).map_err(io::Error::other)?;
     Ok(format!("{:032x}", u128::from_be_bytes(id)))
 }
 
-/// What a restore adds to an identity.
 pub(crate) fn restored_line(from: &str, revision: Revision) -> String {
     format!("restored from {from}{AT_REVISION}{revision}\n")
 }

@@ -22,7 +22,6 @@ impl Drop for Lock {
     }
 }
 
-/// Takes the lock.
 pub(super) fn lock(root: &Path) -> Result<Lock, OpenError> {
     let opened = OpenOptions::new().create(true).truncate(false).write(true).open(root.join("LOCK"));
     let lock = opened.map_err(|error| match error.kind() {

@@ -69,7 +69,6 @@ impl FullDisk {
         is_stuck
     }
 
-    /// Whether it was found stuck.
     pub(crate) fn is_stuck(&self) -> bool {
         self.is_stuck.load(Ordering::Acquire)
     }
@@ -95,7 +94,6 @@ impl FullDisk {
         !*is_stopping
     }
 
-    /// Notes that the write that waited is applied.
     pub(crate) fn end_wait(&self) {
         self.is_waiting.store(false, Ordering::Release);
     }

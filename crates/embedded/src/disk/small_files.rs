@@ -6,7 +6,6 @@ use std::{
     path::Path,
 };
 
-/// Removes a file of ours.
 pub(crate) fn remove_if_there(file: &Path) -> io::Result<()> {
     match fs::remove_file(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -60,7 +60,6 @@ pub(crate) struct Database<T> {
     pub(crate) number: u64,
     pub(crate) tables: T,
     pub(crate) log: Arc<dyn CommitLog>,
-    /// The data directory.
     root: PathBuf,
     changes_kept: ChangesKept,
     pub(crate) cache: EntryCache,
@@ -121,7 +120,6 @@ impl<T: Tables> Database<T> {
         self.tip.read().position
     }
 
-    /// Bytes of idempotency records.
     pub(crate) fn request_bytes(&self) -> u64 {
         self.tip.read().request_bytes
     }

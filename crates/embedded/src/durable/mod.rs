@@ -56,7 +56,6 @@ pub(crate) struct LogOf<'a> {
     pub(crate) begins: bool,
 }
 
-/// Opens a log.
 pub(crate) type OpenLog<'a> = dyn FnMut(LogOf<'_>) -> Result<Arc<dyn CommitLog>, OpenError> + 'a;
 
 /// Makes a database of the tables that a start has opened.

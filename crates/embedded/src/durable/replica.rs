@@ -22,7 +22,6 @@ use crate::{
 };
 
 impl<T: Tables> DurableEngine<T> {
-    /// The id of these data.
     pub(crate) fn id(&self) -> &str {
         self.context.directory.identity()
     }

@@ -123,13 +123,11 @@ impl<T: Tables> Database<T> {
         Ok((self.tables.snapshot(), dirty.overlay()))
     }
 
-    /// Whether pages are likely to be read soon.
     pub(crate) fn expects_pages(&self) -> bool {
         self.page_at.lock().is_some_and(|at| at.elapsed() < PAGES_EXPECTED)
     }
 }
 
-/// The thread that writes back.
 pub(crate) struct WriteBack {
     signal: Arc<Signal>,
     thread: Option<JoinHandle<()>>,

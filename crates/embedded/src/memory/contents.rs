@@ -91,7 +91,6 @@ impl Contents {
     }
 }
 
-/// An entry as a reader sees it.
 fn shown(key: &Key, header: &Header, value: &Value, projection: Projection) -> Entry {
     let (bytes, media_type) = (&value.bytes, &value.media_type);
     let value = (projection == Projection::Full).then(|| bytes.clone());

@@ -51,7 +51,6 @@ pub(crate) struct CompactionDebt {
 }
 
 impl CompactionDebt {
-    /// Notes what is written.
     pub(crate) fn add(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -48,7 +48,6 @@ pub(super) fn property(db: &DB, family: &str, name: &str) -> u64 {
     db.cf_handle(family).and_then(|family| db.property_int_value_cf(family, name).ok()?).unwrap_or_default()
 }
 
-/// The sum of a property over all families.
 pub(super) fn property_sum(db: &DB, name: &str) -> u64 {
     FAMILIES.iter().map(|family| property(db, family, name)).sum()
 }

@@ -48,7 +48,6 @@ use crate::{
     tables::layout::{POSITION, Placement, QUEUE, Record, Tip, encode_expiry, expiry_key, parse_queue_key, record_key},
 };
 
-/// Bytes that are written at a time.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// What RocksDB's log holds beside the writes that are recovered from it.

@@ -41,7 +41,6 @@ pub(crate) struct Resources {
     family: Options,
 }
 
-/// How the file system takes tables.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TableFiles {
     /// Written around the page cache (`O_DIRECT`).
@@ -51,7 +50,6 @@ pub(crate) struct TableFiles {
 }
 
 impl TableFiles {
-    /// Those of a data directory.
     pub(super) fn of(root: &Path) -> Self {
         let are_direct = rustix::fs::open(root.join("LOCK"), OFlags::RDWR | OFlags::DIRECT, Mode::empty()).is_ok();
         if !are_direct {
@@ -115,7 +113,6 @@ impl Resources {
         options
     }
 
-    /// The column families with their options.
     pub(crate) fn families(&self) -> Vec<ColumnFamilyDescriptor> {
         FAMILIES.iter().map(|name| ColumnFamilyDescriptor::new(*name, self.family(name))).collect()
     }

@@ -13,7 +13,6 @@ const SUMMED: [(&str, &str); 4] = [
     ("engine_table_readers_bytes", "rocksdb.estimate-table-readers-mem"),
 ];
 
-/// Counts since the start.
 const COUNTED: [(&str, Ticker); 4] = [
     ("engine_last_level_read_bytes_total", Ticker::LastLevelReadBytes),
     ("engine_compaction_read_bytes_total", Ticker::CompactReadBytes),

@@ -45,12 +45,9 @@ const POSITION_FORMAT: u8 = 2;
 /// Three numbers of eight bytes each, and no record of the log.
 const FIRST_POSITION_FORMAT: u8 = 1;
 
-/// Where an entry's value lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Placement {
-    /// In the record, behind the header.
     Inline = 0,
-    /// In `values`.
     OutOfLine = 1,
 }
 
@@ -183,7 +180,6 @@ pub(crate) const fn encode_expiry(placement: Placement) -> [u8; 1] {
     [placement as u8]
 }
 
-/// Where the value lies.
 pub(crate) const fn decode_expiry(bytes: &[u8]) -> Result<Placement, DecodeError> {
     match bytes {
         [] => Err(DecodeError::Truncated),
@@ -199,7 +195,6 @@ pub(crate) struct Tip {
     pub(crate) position: Position,
     /// The last record of the log that was applied.
     pub(crate) record: RecordId,
-    /// Bytes of idempotency records.
     pub(crate) request_bytes: u64,
 }
 

@@ -42,7 +42,6 @@ pub struct Span {
 }
 
 impl Span {
-    /// Whether no key lies between the bounds.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.upper.as_ref().is_some_and(|upper| *upper <= self.lower)

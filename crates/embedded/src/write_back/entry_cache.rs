@@ -32,14 +32,12 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
 const STRIPES: usize = 1_024;
 
-/// An entry without its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CachedEntry {
     pub(crate) header: Header,
     pub(crate) value: Value,
 }
 
-/// What is known of a key.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyState {
     /// The record of the log that changed it; 0 for what was read from the engine.
@@ -55,7 +53,6 @@ impl KeyState {
     }
 }
 
-/// What the cache says of a key.
 pub(crate) enum Lookup {
     Hit(Arc<KeyState>),
     /// With the right to fill in what the tables have.
@@ -85,7 +82,6 @@ impl Lifecycle<Key, Arc<KeyState>> for PinPolicy {
     }
 }
 
-/// The cache of one generation.
 pub(crate) struct EntryCache {
     entries: Cache<Key, Arc<KeyState>, ByteWeighter, RandomState, PinPolicy>,
     gate: Gate<Mutex<u64>>,
@@ -177,7 +173,6 @@ impl EntryCache {
     }
 }
 
-/// A write that is under way.
 pub(crate) struct CacheWrite<'a> {
     cache: &'a EntryCache,
     record: u64,

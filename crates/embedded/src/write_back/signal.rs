@@ -34,7 +34,6 @@ impl Signal {
         }
     }
 
-    /// The thread is to end.
     pub(crate) fn stop(&self) {
         self.state.lock().is_stopping = true;
         self.changed.notify_all();

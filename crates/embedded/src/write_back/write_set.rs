@@ -31,7 +31,6 @@ pub struct WriteSet {
     bytes: usize,
 }
 
-/// What became of a key.
 pub(crate) struct DirtyKey {
     pub(crate) key: Key,
     /// What the tables have of it, if this is its first change.
@@ -62,7 +61,6 @@ impl WriteSet {
         self.tip = Some(tip);
     }
 
-    /// Adds the next change of a key.
     pub(crate) fn add_key(&mut self, KeyChange { key, before, .. }: &KeyChange, now: Arc<KeyState>) {
         let value = now.entry.as_ref().map_or(0, |cached| cached.value.len());
         self.bytes += CHANGE_OVERHEAD_BYTES + key.as_bytes().len() + value;
@@ -86,7 +84,6 @@ impl WriteSet {
         self.keys.iter().filter(|change| change.now.is_passing()).map(|change| (&change.key, &change.now))
     }
 
-    /// How many bytes all keys begin with.
     fn common_prefix_len(&self) -> usize {
         let mut keys = self.keys.iter().map(|change| change.key.as_bytes());
         let mut common = keys.next().unwrap_or_default();
@@ -99,7 +96,6 @@ impl WriteSet {
     }
 }
 
-/// How much waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fill {
     Room,
@@ -108,7 +104,6 @@ pub(crate) enum Fill {
     Behind,
 }
 
-/// What waits to be written.
 #[derive(Default)]
 pub(crate) struct DirtyQueue {
     /// What a write that is under way, or failed, has taken.
@@ -155,7 +150,6 @@ impl DirtyQueue {
         self.sets().flat_map(|set| &set.meta).rfind(|(of, _)| of == name).map(|(_, value)| value.as_slice())
     }
 
-    /// The last change of an idempotency record.
     pub(crate) fn request(&self, key: &IdempotencyKey) -> Option<&RequestChange> {
         self.sets().rev().find_map(|set| set.requests.get(*set.last_requests.get(key)?))
     }

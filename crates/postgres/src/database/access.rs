@@ -31,7 +31,6 @@ impl Access {
         }
     }
 
-    /// Whether it takes writes.
     pub(super) fn takes_writes(&self, takes_writes: bool) {
         if self.is_read_only.swap(!takes_writes, Ordering::AcqRel) != takes_writes {
             return;

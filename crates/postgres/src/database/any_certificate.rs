@@ -18,7 +18,6 @@ use x509_cert::{
     spki::SubjectPublicKeyInfoOwned,
 };
 
-/// Takes any certificate.
 #[derive(Debug)]
 pub(super) struct AnyCertificate(pub(super) Arc<CryptoProvider>);
 

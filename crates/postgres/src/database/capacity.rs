@@ -17,7 +17,6 @@ use super::limits::DATABASE_FULL_PAUSE_MS;
 /// The right to a connection, for as long as it is used.
 pub(super) type Turn = OwnedSemaphorePermit;
 
-/// How many connections there may be.
 #[derive(Clone)]
 pub(super) struct Capacity(Arc<Inner>);
 

@@ -8,7 +8,6 @@ use kvstore_types::{Timestamp, limits::CLOCK_JUMP_SECONDS_MAX};
 /// By how much the clock may be behind the saved time without a word: servers of one database differ by so much after a failover.
 const BEHIND_MICROS_MAX: i64 = 1_000_000;
 
-/// What is known of the database's clock.
 #[derive(Default)]
 pub(super) struct ClockWatch {
     /// What it showed, and when.

@@ -19,7 +19,6 @@ use super::{
 /// What a node does about missing tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Migrate {
-    /// It makes them.
     #[default]
     Run,
     /// It refuses to start without them: somebody else makes them, by `kvstore migrate`.
@@ -34,7 +33,6 @@ pub struct PostgresConfig {
     pub connections: usize,
     /// Whether a pooler stands before the database, and how it works.
     pub pooling: Pooling,
-    /// Whether missing tables are made.
     pub migrate: Migrate,
     /// What is read is taken out of this: the budget of all requests in flight.
     pub budget: Budget,
@@ -53,13 +51,9 @@ pub struct PostgresConfig {
 pub struct DatabaseParts {
     /// The host's name or address, or the folder of its socket.
     pub host: String,
-    /// The port.
     pub port: u16,
-    /// The role.
     pub user: String,
-    /// Its password.
     pub password: Option<String>,
-    /// The database.
     pub database: String,
     /// What is asked of TLS: `disable`, `prefer` (where this is `None`), `require`, `verify-ca` or `verify-full`.
     pub sslmode: Option<String>,

@@ -23,7 +23,6 @@ use super::{
     statements::{Query, Statements},
 };
 
-/// A connection to the database.
 pub(super) struct Connection {
     pub(super) client: Client,
     pub(super) statements: Arc<Statements>,
@@ -39,7 +38,6 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Begins a transaction.
     pub(super) async fn start(&self, purpose: Purpose) -> Result<(), Error> {
         self.client.batch_execute(self.pooling.begin(purpose)).await
     }
@@ -57,7 +55,6 @@ impl Connection {
         Ok(answer)
     }
 
-    /// How many warnings the server has sent.
     pub(super) fn warnings(&self) -> usize {
         self.warnings.load(Ordering::Acquire)
     }

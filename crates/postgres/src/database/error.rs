@@ -37,7 +37,6 @@ pub(super) fn schema_error(error: &Error) -> SchemaError {
     }
 }
 
-/// A connection could not be made.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectError {
     /// The database can't be reached, or refused.
@@ -85,7 +84,6 @@ fn is_of_pooler(code: &SqlState) -> bool {
     [SqlState::INVALID_SQL_STATEMENT_NAME, SqlState::DUPLICATE_PSTATEMENT].contains(code)
 }
 
-/// Whether the connection is of no more use.
 pub(super) fn is_broken(error: &Error) -> bool {
     match error.code() {
         Some(code) => is_from_ending_server(code),
@@ -138,7 +136,6 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
     }
 }
 
-/// No connection could be had.
 pub(super) fn no_connection(error: PoolError<ConnectError>) -> StoreError {
     match error {
         PoolError::Timeout(TimeoutType::Wait) => Reason::DatabaseBusy.into(),
@@ -176,7 +173,6 @@ impl Fault {
         self.is_broken_connection() || matches!(self, Self::Database(error) if is_serial(error))
     }
 
-    /// Whether the connection is of no more use.
     pub(super) fn is_broken_connection(&self) -> bool {
         matches!(self, Self::Database(error) if is_broken(error))
     }

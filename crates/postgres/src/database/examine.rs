@@ -13,14 +13,12 @@ use super::{
     target::Reached,
 };
 
-/// How a database is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatabaseFacts {
     /// The server's version, for people.
     pub server_version: String,
     /// The same as a number: 150018 is 15.18.
     pub server_number: i64,
-    /// The role.
     pub role: String,
     /// How long a question took.
     pub took: Duration,
@@ -32,15 +30,12 @@ pub struct DatabaseFacts {
     pub connections_max: i64,
     /// Of these, those that are kept for superusers.
     pub connections_reserved: i64,
-    /// Connections that it has.
     pub connections_used: i64,
     /// Connections that the server takes from the role, where it has a limit of its own.
     pub role_connections_max: Option<i64>,
-    /// Connections that the role has.
     pub role_connections_used: i64,
     /// The encoding of the database, such as `UTF8`.
     pub server_encoding: String,
-    /// Whether it takes no writes.
     pub is_read_only: bool,
     /// How far the sequence of revisions is behind the entries.
     pub revisions_behind: u64,
@@ -56,7 +51,6 @@ pub struct DatabaseFacts {
     pub missing: Vec<String>,
     /// The schema that the database has, 0 for none, or why it can't be told.
     pub schema: Result<i32, String>,
-    /// The schema that this version needs.
     pub schema_known: i32,
 }
 

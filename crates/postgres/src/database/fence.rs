@@ -13,7 +13,6 @@ use super::{
 };
 
 impl Shared {
-    /// Takes a turn.
     pub(super) async fn fence(&self, node: NodeId, turn: &Turn) -> Result<Fence, StoreError> {
         if *turn == Turn::Look {
             let row = retried!(self, lease => lease.query_one(&lease.statements.fence_look, &[]))?;

@@ -36,7 +36,6 @@ pub(super) struct Snapshot {
     pub(super) latest_arrival: i64,
 }
 
-/// A row to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FinalRow<'a> {
     pub(super) key: &'a Key,
@@ -47,7 +46,6 @@ pub(super) struct FinalRow<'a> {
     pub(super) prior: Revision,
 }
 
-/// A record to write.
 pub(super) struct FinalRecord<'a> {
     pub(super) key: &'a IdempotencyKey,
     pub(super) record: IdempotencyRecord,
@@ -86,7 +84,6 @@ impl KeyState {
 /// A value that was not read.
 struct Missing;
 
-/// The evaluated group.
 pub(super) struct Plan<'a> {
     states: BTreeMap<&'a Key, KeyState>,
     records: HashMap<&'a IdempotencyKey, FinalRecord<'a>>,
@@ -199,7 +196,6 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Whether nothing has to be written.
     pub(super) fn is_empty(&self) -> bool {
         self.records.is_empty() && !self.states.values().any(|state| state.is_written)
     }

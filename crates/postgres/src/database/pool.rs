@@ -187,7 +187,6 @@ impl managed::Manager for Manager {
     }
 }
 
-/// The connections of a store.
 #[derive(Clone)]
 pub(super) struct Pool {
     connections: managed::Pool<Manager>,
@@ -261,7 +260,6 @@ impl Pool {
         self.connections.manager().is_distributed.load(Ordering::Acquire)
     }
 
-    /// How the database was found last.
     pub(super) fn access(&self) -> &Access {
         &self.connections.manager().access
     }
@@ -290,17 +288,14 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// A transaction begins.
     pub(super) fn begin(&mut self) {
         self.must_close = true;
     }
 
-    /// Whether a transaction has begun.
     pub(super) fn is_begun(&self) -> bool {
         self.must_close
     }
 
-    /// The transaction is about to be committed.
     pub(super) fn commit(&mut self) {
         self.is_committing = true;
     }

@@ -14,7 +14,6 @@ pub enum Pooling {
     /// As long as the connection: there is no pooler, or one in session mode.
     #[default]
     Session,
-    /// For a transaction.
     Transaction,
 }
 
@@ -24,7 +23,6 @@ pub enum Pooling {
 pub struct PoolingError;
 
 impl Pooling {
-    /// Its name in settings.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -48,7 +46,6 @@ impl FromStr for Pooling {
     }
 }
 
-/// What a transaction is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// One snapshot for several reads.

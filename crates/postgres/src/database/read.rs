@@ -28,7 +28,6 @@ use super::{
 /// Entries, and what has just expired beside them.
 type Sorted = (HashMap<Key, Entry>, JustExpired);
 
-/// Entries that have just expired.
 #[derive(Debug, Default)]
 pub(super) struct JustExpired {
     keys: Vec<(Key, Revision)>,

@@ -31,7 +31,6 @@ fn runner() -> Result<Runner, SchemaError> {
     Ok(Runner::new(&migrations.map_err(|error| SchemaError::Failed(error.to_string()))?))
 }
 
-/// The schema that this version needs.
 pub(super) fn known() -> i32 {
     runner().map(|runner| newest(&runner)).unwrap_or_default()
 }

@@ -8,17 +8,13 @@ use std::sync::Arc;
 
 use tokio_postgres::{Client, Error, Statement, types::Type};
 
-/// A statement.
 pub(super) enum Query {
-    /// Prepared on this connection.
     Prepared(Statement),
-    /// Sent whole.
     Whole(&'static str, Vec<Type>),
 }
 
 macro_rules! statements {
     ($($name:ident),+ $(,)?) => {
-        /// The statements of a connection.
         pub(super) struct Statements {
             $(pub(super) $name: Query),+
         }

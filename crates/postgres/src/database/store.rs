@@ -30,7 +30,6 @@ use crate::boot_instant::BootInstant;
 /// What to do about a database that only reads.
 const READ_ONLY: &str = "the database is read-only (default_transaction_read_only), as hosts make it when its disk is nearly full; make room there, or switch that off";
 
-/// A store over a database.
 pub(crate) struct PostgresStore {
     shared: Arc<Shared>,
     queue: Queue,

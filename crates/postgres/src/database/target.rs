@@ -39,7 +39,6 @@ pub(super) struct Reached {
     pub(super) is_read_only: bool,
 }
 
-/// Where the database is.
 #[derive(Clone)]
 pub(super) struct Target {
     pub(super) config: Config,
@@ -100,7 +99,6 @@ impl Target {
         Duration::from_millis(DATABASE_CONNECT_MS_MAX) + self.host_max() * u32::try_from(others).unwrap_or(u32::MAX)
     }
 
-    /// The port of a host.
     pub(super) fn port(&self, host: usize) -> u16 {
         self.ports.get(host).or(self.ports.first()).copied().unwrap_or(5432)
     }
@@ -115,7 +113,6 @@ impl Target {
         given.copied().unwrap_or(Duration::from_millis(DATABASE_HOST_MS_MAX)).min(Duration::from_millis(DATABASE_CONNECT_MS_MAX))
     }
 
-    /// Connects.
     pub(super) async fn connect(&self) -> Result<Reached, ConnectError> {
         let (mut read_only, mut failure) = (None, None);
         for host in self.order() {

@@ -15,7 +15,6 @@ use tokio_postgres::Row;
 
 use super::rows;
 
-/// Where the time comes from.
 #[derive(Clone)]
 pub(crate) enum TimeSource {
     /// The database's clock, read by the statements themselves.

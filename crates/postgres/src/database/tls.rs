@@ -20,10 +20,8 @@ use super::any_certificate::AnyCertificate;
 /// The value of `sslrootcert` that stands for the authorities of the machine.
 pub(super) const SYSTEM: &str = "system";
 
-/// What is asked of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum SslMode {
-    /// No TLS.
     Disable,
     /// TLS where the server takes nothing else, with any certificate.
     Allow,
@@ -69,7 +67,6 @@ impl SslMode {
 /// Makes the TLS side of connections.
 pub(super) type Tls = MakeRustlsConnect;
 
-/// What a connection's bytes go through.
 pub(super) type Stream = <Tls as MakeTlsConnect<Socket>>::Stream;
 
 /// TLS for a mode, with the certificates of a file, of the machine (`system`), or of the machine where none are named.

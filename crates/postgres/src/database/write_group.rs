@@ -49,7 +49,6 @@ impl Member {
     }
 }
 
-/// Writes a group and answers its members.
 pub(super) async fn write(shared: &Shared, group: Vec<Member>) {
     let mut left = group;
     while !left.is_empty() {

@@ -46,7 +46,6 @@ struct Pending {
     _place: OwnedSemaphorePermit,
 }
 
-/// The handle by which batches reach the queue.
 pub(super) struct Queue {
     jobs: mpsc::UnboundedSender<Pending>,
     /// As many as may wait.
@@ -104,7 +103,6 @@ impl Queue {
         wait(answer, &withdraw.claim).await
     }
 
-    /// How long a write is tried.
     pub(super) const fn write_max(&self) -> Duration {
         self.write_max
     }

@@ -31,8 +31,12 @@ const UNMARKS_MAX: usize = CACHE_CHORES_MAX * 4;
 /// Something to be done in Redis.
 pub(super) enum Chore {
     /// Store a payload under the token of its miss, for so long.
-    Fill { key: Key, payload: Vec<u8>, token: String, kept: Duration },
-    /// Remove what is cached.
+    Fill {
+        key: Key,
+        payload: Vec<u8>,
+        token: String,
+        kept: Duration,
+    },
     Evict(Key),
     /// Remove the marks of writes that have ended.
     Unmark,

@@ -12,7 +12,6 @@ use crate::{
     },
 };
 
-/// A cache's settings.
 #[derive(Clone)]
 pub struct CacheConfig {
     /// Where Redis is: `redis://[user:password@]host:port[/database]`, `rediss://` for the same with TLS, or `unix:///path`. `None` for a
@@ -20,14 +19,12 @@ pub struct CacheConfig {
     pub url: Option<String>,
     /// With `rediss://`: a file with the certificates of the authorities that are trusted; `None` for those of the machine.
     pub ca_file: Option<PathBuf>,
-    /// Its times.
     pub times: CacheTimes,
     /// What is read is taken out of this: the budget of all requests in flight.
     pub budget: Budget,
 }
 
 impl CacheConfig {
-    /// The defaults.
     #[must_use]
     pub fn new(url: impl Into<String>) -> Self {
         Self { url: Some(url.into()), ..Self::none() }

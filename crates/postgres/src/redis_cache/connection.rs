@@ -27,7 +27,6 @@ const PIPELINE: usize = 1_024;
 /// How long stays at most what a new connection is tried with.
 const REHEARSAL: Duration = Duration::from_secs(1);
 
-/// A connection.
 pub(super) struct Connection {
     connection: MultiplexedConnection,
     /// Which data it reaches.
@@ -38,7 +37,6 @@ pub(super) struct Connection {
     roomy: AtomicBool,
 }
 
-/// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
     #[error("{}", told(.0))]
@@ -141,7 +139,6 @@ impl Connection {
         self.roomy.load(Ordering::Relaxed)
     }
 
-    /// What is cached under this key.
     pub(super) async fn get(&self, key: &Key) -> RedisResult<Option<Bytes>> {
         let mut get = redis::cmd("GET");
         get.arg(value_key(key));

@@ -14,22 +14,17 @@ use super::{
 /// Longer than a cache is waited for: whoever looks wants to know how slow it is.
 const ANSWER: Duration = Duration::from_secs(3);
 
-/// How a Redis is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedisFacts {
-    /// Its version.
     pub version: String,
     /// `master`, or what it is instead.
     pub role: String,
-    /// Whether it is in cluster mode.
     pub is_cluster: bool,
     /// How much memory it may take, in bytes; 0 for any.
     pub memory_max: u64,
-    /// How much it takes.
     pub memory_used: u64,
     /// What it does where it has no more.
     pub policy: String,
-    /// How long a question took.
     pub took: Duration,
 }
 

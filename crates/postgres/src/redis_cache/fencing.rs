@@ -24,7 +24,6 @@ use crate::{
 pub(super) enum CoverKind {
     /// Marks in this instance.
     Marked(Arc<str>),
-    /// The closed fence.
     FenceClosed,
 }
 
@@ -71,7 +70,6 @@ struct WritesUnderWay {
 /// Whether a node may agree.
 #[derive(Debug)]
 pub(super) enum Agreed {
-    /// It has.
     Yes,
     /// Writes under way forbid it.
     NotYet,
@@ -176,7 +174,6 @@ impl Fencing {
         }
     }
 
-    /// Agrees, if it may.
     pub(super) fn agree(&self, agreement: &Agreement, now: BootInstant) -> Agreed {
         let mut state = self.state.lock();
         let there = |cover: &CoverKind| matches!(cover, CoverKind::Marked(instance) if **instance == *agreement.instance);
@@ -208,7 +205,6 @@ impl Fencing {
         }
     }
 
-    /// What this node has agreed to.
     pub(super) fn agreement(&self) -> Option<Agreement> {
         self.state.lock().agreed.clone()
     }

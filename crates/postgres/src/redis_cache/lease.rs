@@ -46,7 +46,6 @@ impl Lease {
     }
 }
 
-/// The newest lease.
 #[derive(Debug, Default)]
 pub(super) struct LastLease(ArcSwapOption<Lease>);
 

@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kvstore_storage::NodeId;
 
-/// Draws names for one node.
 #[derive(Debug)]
 pub(super) struct Names {
     pub(super) node: NodeId,

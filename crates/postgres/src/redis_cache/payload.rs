@@ -30,7 +30,6 @@ pub(super) struct Payload {
     pub(super) entry: Option<Entry>,
 }
 
-/// Bytes that are no payload of ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PayloadError {
     #[error("a cached entry has a format that this version does not know")]
@@ -72,7 +71,6 @@ fn checksum(key: &Key, rest: &[u8]) -> u32 {
 }
 
 impl Payload {
-    /// Reads what lies under this key.
     pub(super) fn decode(key: &Key, bytes: &Bytes) -> Result<Self, PayloadError> {
         let (format, rest) = bytes.split_first().ok_or(PayloadError::Damaged)?;
         if *format != FORMAT {

@@ -57,7 +57,6 @@ const SAID_NOTHING: u8 = 0;
 const SAID_OFF: u8 = 1;
 const SAID_ON: u8 = 2;
 
-/// The connection in use.
 pub(super) struct Reconnector {
     client: Option<Client>,
     answer: Duration,
@@ -94,7 +93,6 @@ impl Reconnector {
         self.client.is_some()
     }
 
-    /// The connection, if Redis serves.
     pub(super) fn current(&self) -> Option<Arc<Connection>> {
         self.current.load_full()
     }
@@ -133,7 +131,6 @@ impl Reconnector {
         }
     }
 
-    /// Keeps a connection, for ever.
     pub(super) async fn keep(self: Arc<Self>) {
         let Some(client) = &self.client else { return };
         let mut wait = Duration::from_millis(CACHE_RETRY_MS_MIN);

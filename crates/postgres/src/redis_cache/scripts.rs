@@ -4,7 +4,6 @@ use std::sync::LazyLock;
 
 use redis::{Cmd, Script};
 
-/// Under which key the instance lies.
 pub(super) const INSTANCE_KEY: &str = "kvi";
 
 pub(super) static ATTACH: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/attach.lua")));

@@ -115,7 +115,6 @@ impl WriteGuard {
         if vouches { CacheState::On } else { CacheState::Closed }
     }
 
-    /// How long ago the last beat was sent.
     pub(super) fn since_beat(&self) -> Option<Duration> {
         self.last_beat.lock().map(BootInstant::elapsed)
     }
@@ -223,7 +222,6 @@ impl WriteGuard {
     }
 }
 
-/// The cover of a write.
 pub(super) struct Covered {
     guard: Arc<WriteGuard>,
     write: WriteId,

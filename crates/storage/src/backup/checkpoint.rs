@@ -13,7 +13,6 @@ use kvstore_types::backup::BackupFile;
 
 use crate::{error::StoreError, position::Position, private_dir::create_private_dir};
 
-/// A copy of a store's contents.
 #[derive(Debug)]
 pub struct Checkpoint {
     dir: Removed,
@@ -56,9 +55,6 @@ impl Checkpoint {
     }
 
     /// Opens a file for reading.
-    ///
-    /// # Errors
-    /// The system refused.
     pub fn open(&self, file: &BackupFile) -> io::Result<impl io::Read + use<>> {
         File::open(self.dir.0.join(&file.name))
     }

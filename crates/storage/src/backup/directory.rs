@@ -22,39 +22,16 @@ use crate::{
 pub enum BackupError {
     /// It is not a backup, or none that this version reads.
     #[error("{path} can't be used as a backup: {reason}")]
-    Format {
-        /// The directory.
-        path: PathBuf,
-        /// Why.
-        reason: BackupFormatError,
-    },
+    Format { path: PathBuf, reason: BackupFormatError },
     /// Files are missing or not as they were written.
     #[error("the backup is damaged: {0}; use another one")]
     Damaged(String),
-    /// A file can't be read.
     #[error("{path} can't be read: {source}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// A file can't be written.
+    Read { path: PathBuf, source: io::Error },
     #[error("{path} can't be written: {source}; what was written so far has been removed")]
-    Write {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// A directory is no place for backups.
+    Write { path: PathBuf, source: io::Error },
     #[error("{path} can't keep backups: {reason}")]
-    Folder {
-        /// The directory.
-        path: PathBuf,
-        /// Why.
-        reason: String,
-    },
+    Folder { path: PathBuf, reason: String },
     /// The database or the data directory can't be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -63,7 +40,6 @@ pub enum BackupError {
 /// Files up to this size are read to their end before anything is begun.
 const SMALL_BYTES: u64 = 1 << 20;
 
-/// A backup in a directory.
 #[derive(Debug)]
 pub struct BackupDir {
     root: PathBuf,
@@ -135,13 +111,11 @@ impl BackupDir {
         }
     }
 
-    /// What the backup says of itself.
     #[must_use]
     pub const fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// The directory of its files.
     #[must_use]
     pub fn files(&self) -> PathBuf {
         self.root.join(FOLDER)
@@ -215,7 +189,6 @@ impl BackupDir {
     }
 }
 
-/// A list, if it is there.
 fn read_list(path: &Path) -> Result<Option<Vec<u8>>, BackupError> {
     let failed = |source| BackupError::Read { path: path.to_owned(), source };
     let file = match File::open(path) {

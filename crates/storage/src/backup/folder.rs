@@ -34,7 +34,6 @@ const TIME: &str = "%Y%m%dT%H%M%SZ";
 /// Digits of the store's identity in a name.
 const STORE_DIGITS: usize = 8;
 
-/// The dated backups of a store.
 #[derive(Debug, Clone)]
 pub struct BackupFolder {
     dir: PathBuf,
@@ -44,7 +43,6 @@ pub struct BackupFolder {
 /// A whole backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatedBackup {
-    /// Its directory.
     pub path: PathBuf,
     /// When it was begun, to the second.
     pub begun: Timestamp,
@@ -53,16 +51,12 @@ pub struct DatedBackup {
 }
 
 impl BackupFolder {
-    /// The backups of the store with this identity.
     #[must_use]
     pub fn new(dir: &Path, identity: &str) -> Self {
         Self { dir: dir.to_owned(), identity: identity.to_owned() }
     }
 
     /// The backups that have all their files, the newest first: by what is in them, since a clock can be set back.
-    ///
-    /// # Errors
-    /// The directory can't be read.
     pub fn whole(&self) -> Result<Vec<DatedBackup>, BackupError> {
         let found = self.list("")?.into_iter().filter_map(|(path, begun)| {
             let backup = BackupDir::open(&path).ok().filter(|backup| backup.manifest().identity == self.identity)?;
@@ -101,9 +95,6 @@ impl BackupFolder {
     }
 
     /// Removes the oldest backups, so that this many are left with the newest, which stays whatever a clock says. Says how many are gone.
-    ///
-    /// # Errors
-    /// The directory can't be read.
     pub fn remove_old(&self, keep: usize, newest: &Path) -> Result<usize, BackupError> {
         let whole = self.whole()?;
         let others = whole.iter().map(|backup| &*backup.path).filter(|path| *path != newest);
@@ -196,9 +187,6 @@ impl NewBackup {
 
     /// Writes all that belongs to it. `open` gives the contents of a file. `step` is told the bytes of each piece, and ends the copy by an error.
     /// `floor_bytes` stay free on the disk, which may be that of the store.
-    ///
-    /// # Errors
-    /// A file can't be read or written, or there is no room.
     pub fn write<R: Read>(
         &self,
         manifest: &Manifest,
@@ -229,9 +217,6 @@ impl NewBackup {
     }
 
     /// Gives it its name, and the path of that.
-    ///
-    /// # Errors
-    /// The system refused.
     pub fn finish(self) -> Result<PathBuf, BackupError> {
         publish_backup(&self.partial, &self.target).map_err(|source| BackupError::Write { path: self.target.clone(), source })?;
         Ok(self.target.clone())

@@ -9,12 +9,9 @@ use std::{
 
 use super::directory::BackupDir;
 
-/// A directory of ours.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Within {
-    /// A store's data directory.
     DataDir(PathBuf),
-    /// A backup.
     Backup(PathBuf),
 }
 

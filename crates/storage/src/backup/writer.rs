@@ -76,9 +76,6 @@ fn copy(path: &Path, mut from: impl Read, summing: &mut Summing, step: &mut dyn 
 }
 
 /// Gives a backup its name, once the names in it are on disk.
-///
-/// # Errors
-/// The system refused.
 pub fn publish_backup(partial: &Path, dir: &Path) -> io::Result<()> {
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let sync = |dir: &Path| File::open(dir)?.sync_all();

@@ -128,7 +128,6 @@ fn reason(error: OpenError) -> String {
     }
 }
 
-/// A check under way.
 struct Check<'a> {
     db: &'a DB,
     observer: &'a mut dyn CheckObserver,
@@ -242,7 +241,6 @@ impl<'a> Check<'a> {
         });
     }
 
-    /// The entry of a key.
     fn owner(&self, key: &Key) -> Owner {
         let Some(entries) = self.family(ENTRIES) else { return Owner::Unknown };
         match self.db.get_pinned_cf_opt(entries, key, &read_options()) {

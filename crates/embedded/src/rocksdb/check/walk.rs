@@ -5,7 +5,6 @@ use rocksdb::DBRawIterator;
 
 use super::{Check, read_options};
 
-/// What is done with a record.
 type Visit<'v, 'a> = &'v mut dyn FnMut(&mut Check<'a>, &[u8], &[u8]);
 
 impl<'a> Check<'a> {

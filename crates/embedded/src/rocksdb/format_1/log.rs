@@ -41,7 +41,6 @@ pub(super) fn files(database: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// What a log file holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Contents {
     /// The highest sequence number of a whole record; 0 without one.
