@@ -1,32 +1,19 @@
-//! Progress bars of `kvstore bench`.
+//! Progress bars on stderr, laid out by indicatif, and hidden where stderr is no terminal.
 
-use std::io::{self, IsTerminal};
+use indicatif::{ProgressBar, ProgressStyle};
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-
-/// A bar of this form, hidden where nobody looks.
-fn of(form: &str) -> ProgressBar {
-    if !io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let bar = ProgressBar::new(0);
-    bar.set_draw_target(ProgressDrawTarget::stderr());
-    // The forms are constants: should one not parse, the plain bar is shown.
-    if let Ok(style) = ProgressStyle::with_template(form) {
-        bar.set_style(style);
-    }
-    bar
+/// A template ends with a space: a line that fills the last column makes some terminals begin another.
+pub(super) fn style(template: &str) -> ProgressStyle {
+    // The templates are constants: should one not parse, the plain bar is shown.
+    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }
 
-/// A bar of records that are `doing` something, hidden where nobody looks.
+/// A bar of records that are `doing` something.
 pub(crate) fn counted(total: u64, doing: &'static str) -> ProgressBar {
-    let bar = of("{msg}  {wide_bar} {percent:>3} %  {human_pos}/{human_len} records ");
-    bar.set_length(total);
-    bar.set_message(doing);
-    bar
+    ProgressBar::new(total).with_style(style("{msg}  {wide_bar} {percent:>3} %  {human_pos}/{human_len} records ")).with_message(doing)
 }
 
-/// A bar whose message says it all, hidden where nobody looks.
+/// A bar whose message says it all.
 pub(crate) fn message() -> ProgressBar {
-    of("{wide_bar} {percent:>3} %  {msg} ")
+    ProgressBar::new(0).with_style(style("{wide_bar} {percent:>3} %  {msg} "))
 }

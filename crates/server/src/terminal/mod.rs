@@ -5,4 +5,3 @@ pub(crate) mod bar;
 pub(crate) mod escape;
 pub(crate) mod output;
 pub(crate) mod progress;
-pub(crate) mod progress_line;

@@ -1,21 +1,19 @@
-//! Progress of a long command, on stderr: a bar for a person (`progress_line.rs` says how it looks), a line of JSON a second for a
-//! program, and nothing where nobody looks.
+//! Progress of a long command, on stderr: a bar for a person, a line of JSON a second for a program, and otherwise nothing.
 
 use std::{
-    io::{self, IsTerminal, Write},
+    io::{self, Write},
     time::{Duration, Instant},
 };
 
 use clap::ValueEnum;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
 use serde::Serialize;
 
 use super::{
     amount::{Amount, Items, Total},
-    progress_line,
+    bar,
+    escape::{escape_for_terminal, escape_json},
 };
-
-use crate::terminal::escape::{escape_for_terminal, escape_json};
 
 /// Between two lines for a program.
 const LINE_EVERY: Duration = Duration::from_secs(1);
@@ -33,7 +31,6 @@ pub(crate) enum Shown {
     None,
 }
 
-/// A transfer's progress.
 pub(crate) struct Progress {
     teller: Teller,
     items: Items,
@@ -74,14 +71,7 @@ struct Line<'a> {
 
 impl Progress {
     pub(crate) fn start(shown: Shown, items: Items, total: Total, before: Amount) -> Self {
-        let bar = if shown == Shown::Auto && io::stderr().is_terminal() { ProgressBar::no_length() } else { ProgressBar::hidden() };
-        if !bar.is_hidden() {
-            bar.set_draw_target(ProgressDrawTarget::stderr());
-        }
-        // The form is a constant: should it not parse, the plain bar is shown. A terminal that got narrower cuts the line off.
-        if let Ok(style) = ProgressStyle::with_template("{wide_msg}") {
-            bar.set_style(style);
-        }
+        let bar = if shown == Shown::Auto { ProgressBar::no_length() } else { ProgressBar::hidden() };
         let now = Instant::now();
         Self { teller: Teller { shown, bar }, items, total, started: now, before, last_line: now, last_frame: None }
     }
@@ -101,8 +91,7 @@ impl Progress {
     pub(crate) fn at(&mut self, amount: Amount) {
         if !self.teller.bar.is_hidden() && self.last_frame.is_none_or(|last| last.elapsed() >= FRAME_EVERY) {
             self.last_frame = Some(Instant::now());
-            let frame = self.frame(amount).line(progress_line::columns());
-            self.teller.bar.set_message(frame);
+            self.draw(amount);
         }
         if self.last_line.elapsed() >= LINE_EVERY {
             self.last_line = Instant::now();
@@ -110,17 +99,36 @@ impl Progress {
         }
     }
 
-    fn frame(&self, amount: Amount) -> progress_line::Frame {
-        let took = self.started.elapsed();
-        progress_line::Frame {
-            items: self.items.name(),
-            amount,
-            items_per_second: per_second(amount.entries.saturating_sub(self.before.entries), took),
-            bytes_per_second: per_second(amount.bytes.saturating_sub(self.before.bytes), took),
-            total: self.total.clone(),
-            took,
-            seconds_left: self.seconds_left(amount, took),
-        }
+    /// What matters most comes first: a narrow terminal cuts the message off.
+    fn draw(&self, amount: Amount) {
+        let (took, done) = (self.started.elapsed(), self.total.done(amount));
+        let mut parts = vec![match self.seconds_left(amount, took) {
+            Some(left) => format!("{:#} left", HumanDuration(Duration::from_secs(left))),
+            None if done.is_some() => "? left".to_owned(),
+            None => format!("{:#}", HumanDuration(took)),
+        }];
+        let (bytes, (items_per_second, bytes_per_second)) = (HumanBytes(amount.bytes), self.rates(amount, took));
+        parts.push(match (&self.total, done) {
+            (Total::Bytes(all), _) => format!("{bytes}/{}", HumanBytes(*all)),
+            (Total::Keys { .. }, Some((done, all))) => format!("{}/{} keys", HumanCount(done), HumanCount(all)),
+            _ => bytes.to_string(),
+        });
+        parts.extend(self.items.name().map(|items| format!("{} {items}  {}/s", HumanCount(amount.entries), HumanCount(items_per_second))));
+        parts.push(format!("{}/s", HumanBytes(bytes_per_second)));
+        let bar = &self.teller.bar;
+        bar.set_style(bar::style(if done.is_some() { "{bar:10} {percent:>3} %  {wide_msg} " } else { "{wide_msg} " }));
+        let (done, all) = done.unwrap_or_default();
+        bar.update(|state| {
+            state.set_len(all);
+            state.set_pos(done);
+        });
+        bar.set_message(parts.join("  "));
+    }
+
+    /// Items and bytes per second.
+    fn rates(&self, amount: Amount, took: Duration) -> (u64, u64) {
+        let rate = |now: u64, before| per_second(now.saturating_sub(before), took);
+        (rate(amount.entries, self.before.entries), rate(amount.bytes, self.before.bytes))
     }
 
     /// The end, well or not.
@@ -129,7 +137,7 @@ impl Progress {
         self.line("end", amount);
     }
 
-    /// Who says other things beside the progress.
+    /// For messages beside the progress.
     pub(crate) fn teller(&self) -> Teller {
         self.teller.clone()
     }
@@ -138,8 +146,8 @@ impl Progress {
         if self.teller.shown != Shown::Json {
             return;
         }
-        let frame = self.frame(amount);
-        let done = self.total.done(amount);
+        let (took, done) = (self.started.elapsed(), self.total.done(amount));
+        let (items_per_second, bytes_per_second) = self.rates(amount, took);
         let (keys, keys_total) = if let Total::Keys { .. } = self.total { done.unzip() } else { (None, None) };
         let counted = |items: Items, number: u64| (self.items == items).then_some(number);
         self.teller.json(&Line {
@@ -151,11 +159,11 @@ impl Progress {
             keys,
             keys_total,
             records_total: if let (Items::Records, Total::Items(_)) = (self.items, &self.total) { done.map(|(_, all)| all) } else { None },
-            seconds: (frame.took.as_secs_f64() * 1000.0).round() / 1000.0,
-            entries_per_second: counted(Items::Entries, frame.items_per_second),
-            records_per_second: counted(Items::Records, frame.items_per_second),
-            bytes_per_second: frame.bytes_per_second,
-            seconds_left: frame.seconds_left,
+            seconds: (took.as_secs_f64() * 1000.0).round() / 1000.0,
+            entries_per_second: counted(Items::Entries, items_per_second),
+            records_per_second: counted(Items::Records, items_per_second),
+            bytes_per_second,
+            seconds_left: self.seconds_left(amount, took),
         });
     }
 

@@ -9,7 +9,7 @@ use crate::{
 
 /// What a command of the client shows on a terminal of so many columns.
 fn on_a_terminal_of(columns: usize, server: &Server, arguments: &str) -> String {
-    let line = format!("stty cols {columns}; {} {arguments}", env!("CARGO_BIN_EXE_kvstore"));
+    let line = format!("stty rows 24 cols {columns}; {} {arguments}", env!("CARGO_BIN_EXE_kvstore"));
     let mut script = std::process::Command::new("script");
     script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
     script.env("KVSTORE_URL", &server.url).env("TERM", "xterm").env("SHELL", "/bin/bash");
