@@ -1,5 +1,5 @@
 //! `kvstore-bench`: a comparative benchmark of throughput, latency percentiles, processor time and memory. It measures kvstore,
-//! Redis, etcd, RocksDB and PostgreSQL on one machine, and checks the results against performance targets.
+//! Redis, etcd and PostgreSQL on one machine, and checks the results against performance targets.
 //!
 //! Each server runs in a process of its own, on loopback, with a temporary data directory. kvstore is known by its command line and
 //! its REST API only.
@@ -28,13 +28,13 @@ use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{large::LargeSettings, peers::bare_rocksdb_process::BareRocksdb, report::Report, settings::Settings};
+use crate::{large::LargeSettings, report::Report, settings::Settings};
 
 // The same allocator as the server's, for a fair comparison with the peers in this binary.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Benchmark kvstore against Redis, etcd, RocksDB and PostgreSQL on this machine
+/// Benchmark kvstore against Redis, etcd and PostgreSQL on this machine
 ///
 /// Exit codes: 0 all floors are met, 1 one is not, 2 the benchmark failed, 3 something could not run.
 #[derive(Debug, Parser)]
@@ -60,9 +60,6 @@ enum Command {
         #[arg(long)]
         entry: PathBuf,
     },
-    /// A baseline: bare RocksDB, which reads commands from stdin
-    #[command(hide = true)]
-    BareRocksdb(BareRocksdb),
 }
 
 fn main() -> ExitCode {
@@ -76,10 +73,6 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: &Cli) -> Result<ExitCode> {
-    if let Some(Command::BareRocksdb(bare)) = &cli.command {
-        bare.run(std::io::stdin().lock(), &mut std::io::stdout().lock())?;
-        return Ok(ExitCode::SUCCESS);
-    }
     let runtime = tokio::runtime::Runtime::new().context("starting the tokio runtime")?;
     runtime.block_on(async {
         tokio::select! {
@@ -98,7 +91,6 @@ async fn measure(cli: &Cli) -> Result<ExitCode> {
             peers::bare_route::serve(*port, entry, &mut std::io::stdout()).await?;
             return Ok(ExitCode::SUCCESS);
         }
-        Some(Command::BareRocksdb(_)) => bail!("this command needs no runtime"),
     };
     finish(&cli.settings, &report)
 }

@@ -55,7 +55,7 @@ const TEST_ARROWS: &[(&str, &[&str])] = &[
 const HTTP_CRATES: &[&str] =
     &["axum", "axum-server", "http", "http-body", "http-body-util", "hyper", "hyper-util", "reqwest", "tower", "tower-http", "utoipa"];
 const KNOW_HTTP: &[&str] = &["kvstore-api", "kvstore-client", "kvstore-bench", "kvstore-torture"];
-const KNOW_ROCKSDB: &[&str] = &["kvstore-embedded", "kvstore-bench"];
+const KNOW_ROCKSDB: &[&str] = &["kvstore-embedded"];
 const READ_ENVIRONMENT: &[&str] = &["crates/server/", "tools/"];
 /// The crates with backends, each with an `open.rs`.
 const DEPLOYMENTS: [&str; 2] = ["crates/embedded", "crates/postgres"];
@@ -157,7 +157,7 @@ fn only_the_api_the_client_and_the_tools_know_http() {
 }
 
 #[test]
-fn only_the_embedded_store_and_the_benchmarks_peer_know_rocksdb() {
+fn only_the_embedded_store_knows_rocksdb() {
     let know: Vec<_> = crates()
         .iter()
         .filter(|(_, manifest)| dependencies(manifest, ALL).contains("rocksdb"))
@@ -227,7 +227,7 @@ fn only_open_names_a_backend() {
         let backend = ["crates/embedded/src/rocksdb", "crates/embedded/src/memory", "crates/postgres/src/database"]
             .iter()
             .any(|own| path.starts_with(own));
-        // The benchmark's peer is RocksDB itself, not our backend; unit tests may name what they want.
+        // Tools have modules of such names; unit tests may name what they want.
         if backend || path.starts_with("tools/bench/") || path.ends_with("/tests.rs") || path.contains("/tests/") {
             continue;
         }

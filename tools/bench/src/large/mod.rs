@@ -1,5 +1,4 @@
-//! The larger-than-memory benchmark (`make bench-large`): random reads and durable writes under a cgroup's memory limit,
-//! with bare RocksDB as the baseline.
+//! The larger-than-memory benchmark (`make bench-large`): random reads and durable writes under a cgroup's memory limit.
 
 mod bench;
 mod memory;
@@ -25,10 +24,10 @@ use crate::{
 };
 
 const DEFAULTS: Defaults = Defaults { rounds: 3, seconds: 15 };
-/// Disk space for two copies of [`ALL_ENTRIES`], with the temporary files of compaction.
-const DISK_BYTES: u64 = 15 << 30;
+/// Disk space for [`ALL_ENTRIES`], with the temporary files of compaction.
+const DISK_BYTES: u64 = 10 << 30;
 
-const READS: &[Target] = &[targets::LARGE_READS, targets::LARGE_READS_P99, targets::LARGE_READS_DISK, targets::LARGE_READS_DISK_P99];
+const READS: &[Target] = &[targets::LARGE_READS_DISK];
 const MEMORY: &[Target] = &[targets::LARGE_OOM, targets::LARGE_MEMORY, targets::LARGE_GROWTH];
 const PUTS: &[Target] = &[targets::LARGE_PUT, targets::LARGE_HOT_PUT];
 

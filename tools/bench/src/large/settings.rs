@@ -17,7 +17,7 @@ pub(crate) struct LargeSettings {
     #[arg(long, value_name = "MIB", default_value_t = 640)]
     pub(super) memory_mb: u64,
 
-    /// The limit of each peer's memory cgroup
+    /// The limit of the server's memory cgroup
     #[arg(long, value_name = "MIB", default_value_t = 1_024)]
     pub(super) cap_mb: u64,
 
@@ -25,7 +25,7 @@ pub(crate) struct LargeSettings {
     #[arg(long, value_name = "N", default_value_t = DISK_READS, value_parser = clap::value_parser!(u64).range(100..))]
     pub(super) disk_reads: u64,
 
-    /// Connections to kvstore, and reading threads of bare RocksDB
+    /// Connections to kvstore that read
     #[arg(long, value_name = "N", default_value_t = 32)]
     pub(super) readers: usize,
 
