@@ -15,13 +15,14 @@ use std::{
 };
 
 use kvstore_storage::{EngineError, limits::RECLAIM_ITEMS_MAX, metrics};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use crate::{
     clock_discipline::{ClockDiscipline, SAVED, Verdict},
     commit::{committer::Committer, queue::Refused},
     engine::{Engine, ExpiredEntry, ReclaimCounts},
     limits::{RECLAIM_ITEMS_PER_WRITTEN, RECLAIM_TURN_ITEMS_MIN},
+    stop_signal::StopSignal,
     store_time::StoreTime,
 };
 
@@ -32,14 +33,8 @@ const START_OVER_EVERY: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 pub(crate) struct ExpirySweeper {
-    signal: Arc<Signal>,
+    signal: Arc<StopSignal>,
     thread: Mutex<Option<JoinHandle<()>>>,
-}
-
-#[derive(Default)]
-struct Signal {
-    stopped: Mutex<bool>,
-    changed: Condvar,
 }
 
 impl ExpirySweeper {
@@ -51,7 +46,7 @@ impl ExpirySweeper {
         discipline: ClockDiscipline,
         every: Option<Duration>,
     ) -> std::io::Result<Self> {
-        let signal = Arc::new(Signal::default());
+        let signal = Arc::new(StopSignal::default());
         let mut thread = None;
         if let Some(every) = every {
             let mut keeper = SweeperThread::new(engine, committer, time, discipline, Arc::clone(&signal));
@@ -63,23 +58,11 @@ impl ExpirySweeper {
 
     /// Ends the thread and waits for it: it may hold the engine for a moment, and with it the data directory.
     pub(crate) fn stop(&self) {
-        *self.signal.stopped.lock() = true;
-        self.signal.changed.notify_all();
+        self.signal.stop();
         let Some(thread) = self.thread.lock().take() else { return };
         if thread.join().is_err() {
             tracing::error!("the expiry sweeper panicked");
         }
-    }
-}
-
-impl Signal {
-    /// Waits for an interval. `false` once the thread is to end.
-    fn wait(&self, every: Duration) -> bool {
-        let mut stopped = self.stopped.lock();
-        if !*stopped {
-            self.changed.wait_for(&mut stopped, every);
-        }
-        !*stopped
     }
 }
 
@@ -88,7 +71,7 @@ struct SweeperThread<E> {
     engine: Weak<E>,
     committer: Weak<Committer>,
     time: Arc<StoreTime>,
-    signal: Arc<Signal>,
+    signal: Arc<StopSignal>,
     discipline: ClockDiscipline,
     /// The last expired entry that was seen.
     last: Option<ExpiredEntry>,
@@ -96,7 +79,13 @@ struct SweeperThread<E> {
 }
 
 impl<E: Engine> SweeperThread<E> {
-    fn new(engine: &Arc<E>, committer: &Arc<Committer>, time: &Arc<StoreTime>, discipline: ClockDiscipline, signal: Arc<Signal>) -> Self {
+    fn new(
+        engine: &Arc<E>,
+        committer: &Arc<Committer>,
+        time: &Arc<StoreTime>,
+        discipline: ClockDiscipline,
+        signal: Arc<StopSignal>,
+    ) -> Self {
         let (engine, committer, time) = (Arc::downgrade(engine), Arc::downgrade(committer), Arc::clone(time));
         Self { engine, committer, time, signal, discipline, last: None, started_over: Instant::now() }
     }
@@ -204,7 +193,7 @@ impl<E: Engine> SweeperThread<E> {
             let task = move || {
                 let done = act();
                 let failure = done.as_ref().err().cloned();
-                // Whoever waits may have gone away.
+                // The sweeper may have gone away.
                 let _ = reply.send(done);
                 failure.map_or(Ok(()), Err)
             };
@@ -218,7 +207,7 @@ impl<E: Engine> SweeperThread<E> {
         loop {
             match answer.recv_timeout(LOOK_EVERY) {
                 Ok(done) => return Some(done),
-                Err(RecvTimeoutError::Timeout) if !*self.signal.stopped.lock() => {}
+                Err(RecvTimeoutError::Timeout) if self.signal.wait(Duration::ZERO) => {}
                 Err(_) => return None,
             }
         }

@@ -27,6 +27,7 @@ mod reads;
 mod rocksdb;
 mod slow_disk;
 mod state;
+mod stop_signal;
 mod store;
 mod store_time;
 mod tables;

@@ -4,10 +4,7 @@
 //! the watchdog has a thread of its own, and asks nothing that could wait for a write.
 
 use std::{
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Weak},
     thread::JoinHandle,
     time::Duration,
 };
@@ -18,6 +15,7 @@ use parking_lot::Mutex;
 use crate::{
     commit::{committer::Committer, progress::Stalls},
     engine::Engine,
+    stop_signal::StopSignal,
     write_state::{WriteState, write_state},
 };
 
@@ -28,7 +26,7 @@ const GOOD_LOOKS: u32 = 10;
 
 /// Logs what changes for writers.
 struct Report {
-    told: StoreState,
+    logged: StoreState,
     good_looks: u32,
 }
 
@@ -36,13 +34,13 @@ impl Report {
     fn look(&mut self, WriteState { state, problem }: WriteState) {
         self.good_looks = if state == StoreState::Ready { self.good_looks + 1 } else { 0 };
         match problem {
-            Some(problem) if state != self.told => {
+            Some(problem) if state != self.logged => {
                 tracing::error!(state = state.as_str(), problem, "the store refuses writes");
-                self.told = state;
+                self.logged = state;
             }
-            None if self.told != StoreState::Ready && self.good_looks == GOOD_LOOKS => {
+            None if self.logged != StoreState::Ready && self.good_looks == GOOD_LOOKS => {
                 tracing::info!("the store takes writes again");
-                self.told = StoreState::Ready;
+                self.logged = StoreState::Ready;
             }
             _ => {}
         }
@@ -50,30 +48,27 @@ impl Report {
 }
 
 pub(crate) struct Watchdog {
-    stopped: Arc<AtomicBool>,
+    signal: Arc<StopSignal>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Watchdog {
     pub(crate) fn start<E: Engine>(engine: &Arc<E>, committer: &Arc<Committer>) -> std::io::Result<Self> {
         let (engine, committer) = (Arc::downgrade(engine), Arc::downgrade(committer));
-        let stopped = Arc::new(AtomicBool::new(false));
-        let is_stopped = Arc::clone(&stopped);
+        let signal = Arc::<StopSignal>::default();
+        let pause = Arc::clone(&signal);
         let watch = move || {
-            let (mut stalls, mut report) = (Stalls::default(), Report { told: StoreState::Ready, good_looks: 0 });
-            while !is_stopped.load(Ordering::Acquire) && look(&engine, &committer, &mut stalls, &mut report) {
-                std::thread::park_timeout(EVERY);
-            }
+            let (mut stalls, mut report) = (Stalls::default(), Report { logged: StoreState::Ready, good_looks: 0 });
+            while look(&engine, &committer, &mut stalls, &mut report) && pause.wait(EVERY) {}
         };
         let thread = std::thread::Builder::new().name("watchdog".into()).spawn(watch)?;
-        Ok(Self { stopped, thread: Mutex::new(Some(thread)) })
+        Ok(Self { signal, thread: Mutex::new(Some(thread)) })
     }
 
     /// Ends the thread and waits for it: it may hold the engine for a moment, and with it the data directory.
     pub(crate) fn stop(&self) {
-        self.stopped.store(true, Ordering::Release);
+        self.signal.stop();
         let Some(thread) = self.thread.lock().take() else { return };
-        thread.thread().unpark();
         if thread.join().is_err() {
             tracing::error!("the watchdog panicked");
         }

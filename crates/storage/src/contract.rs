@@ -1,4 +1,4 @@
-//! The contract that every backend keeps. The conformance suite cites these clauses by number; [`CLAUSES`] lists them for it.
+//! The contract that every backend keeps. The conformance suite cites these clauses by number, and lists them in `clauses.rs`.
 //!
 //! **Atomicity and order**
 //! - C1. A batch is applied as a whole or not at all, for every reader and across a crash.
@@ -72,42 +72,3 @@
 //! - E1. `apply` takes a group in order, as one atomic write; a read error fails one member, a write error all.
 //! - E2. `meta` values change in one write with the stamp, and are read back after a reopening.
 //! - E3. A checkpoint opens as an engine with the same contents.
-
-/// A clause's number and what it is about.
-pub const CLAUSES: &[(&str, &str)] = &[
-    ("C1", "batches are atomic"),
-    ("C2", "outcomes are those of evaluate, in an order that respects acknowledgement"),
-    ("C3", "keys are ordered by bytes"),
-    ("C4", "reads see acknowledged writes and no partial batch"),
-    ("C5", "a page is a bounded snapshot"),
-    ("C6", "paging neither skips nor repeats"),
-    ("C7", "start, end, prefix and filter restrict together"),
-    ("C8", "header-only reads agree with full reads"),
-    ("C9", "a read of many keys is ordered and one snapshot"),
-    ("C10", "conditions are decided where writes are ordered"),
-    ("C11", "a failed condition fails its batch alone"),
-    ("C12", "versions count updates of one life of a key"),
-    ("C13", "revisions strictly increase per key"),
-    ("C14", "revisions and stamps survive a reopening"),
-    ("C15", "deleting only absent keys changes nothing"),
-    ("C16", "updated_at grows whatever the clock does"),
-    ("C17", "expiry hides a key from reads and writes"),
-    ("C18", "reclaiming is invisible"),
-    ("C19", "a repeat gets the first answer"),
-    ("C20", "a mismatch is refused; what was applied is remembered"),
-    ("C21", "records survive, count within a group, and end"),
-    ("C22", "acknowledged means durable"),
-    ("C23", "errors tell what happened"),
-    ("C24", "values and keys come back byte for byte"),
-    ("C25", "shutdown refuses writes and loses nothing"),
-    ("C26", "a checkpoint is whole and lies still"),
-    ("C27", "entries are restored exactly, into a store that has seen nothing else"),
-    ("C28", "a media type comes back with its value"),
-    ("C29", "a check holds when its batch is applied, and changes nothing"),
-    ("C30", "the changes after a place rebuild the store"),
-    ("C31", "patches are made of what is there when their batch is applied"),
-    ("C32", "the access document is an entry that no range holds"),
-    ("E1", "a group is one atomic write"),
-    ("E2", "meta changes with the stamp"),
-    ("E3", "a checkpoint is whole"),
-];

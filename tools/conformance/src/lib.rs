@@ -11,6 +11,7 @@ mod changes;
 mod check;
 mod checkpoints;
 mod checks;
+mod clauses;
 mod conditions;
 mod durability;
 pub mod engine;
@@ -35,6 +36,7 @@ use async_trait::async_trait;
 
 pub use self::{
     check::Stop,
+    clauses::CLAUSES,
     harness::{EAGER, NEED_KEEPING, START, conclude, suite, unproven_of_stores},
     report::{Report, Ruling, Verdict},
     runner::{run_all, run_named},

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::{Case, Stop};
-use kvstore_storage::contract::CLAUSES;
+use crate::clauses::CLAUSES;
 
 /// What became of a case.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
+
+use crate::stop_signal::StopSignal;
 
 /// Between two attempts of a write that waits.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
@@ -31,8 +33,7 @@ pub(crate) struct FullDisk {
     is_waiting: AtomicBool,
     /// What the system said.
     reason: Mutex<String>,
-    is_stopping: Mutex<bool>,
-    stopped: Condvar,
+    signal: StopSignal,
     probes: Mutex<Option<Probes>>,
     is_stuck: AtomicBool,
 }
@@ -87,11 +88,7 @@ impl FullDisk {
     pub(crate) fn wait(&self, reason: &str) -> bool {
         self.refuse(reason);
         self.is_waiting.store(true, Ordering::Release);
-        let mut is_stopping = self.is_stopping.lock();
-        if !*is_stopping {
-            self.stopped.wait_for(&mut is_stopping, RETRY_EVERY);
-        }
-        !*is_stopping
+        self.signal.wait(RETRY_EVERY)
     }
 
     pub(crate) fn end_wait(&self) {
@@ -100,8 +97,7 @@ impl FullDisk {
 
     /// Ends the wait: the store is to stop.
     pub(crate) fn stop(&self) {
-        *self.is_stopping.lock() = true;
-        self.stopped.notify_all();
+        self.signal.stop();
     }
 }
 

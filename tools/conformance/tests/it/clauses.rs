@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kvstore_conformance::engine;
-use kvstore_storage::contract::CLAUSES;
+use kvstore_conformance::{CLAUSES, engine};
 
 #[test]
 fn every_clause_is_cited_and_every_citation_is_a_clause() {
