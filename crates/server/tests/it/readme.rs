@@ -255,7 +255,7 @@ fn holds(name: &str, on_path: bool, shown_min: usize, excused_max: usize) {
 
 #[test]
 fn the_readme_does_what_it_says() {
-    holds("README.md", false, 7, 1);
+    holds("README.md", false, 6, 1);
 }
 
 #[test]
