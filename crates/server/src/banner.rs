@@ -6,12 +6,9 @@ use std::{
     path::Path,
 };
 
-/// What the banner tells.
 pub(crate) struct Banner<'a> {
-    /// How the URL begins.
     pub(crate) scheme: &'a str,
     pub(crate) address: SocketAddr,
-    /// Where the data is.
     pub(crate) data: &'a str,
     pub(crate) memory_mb: u64,
     pub(crate) needs_token: bool,

@@ -91,7 +91,6 @@ impl CliError {
     }
 }
 
-/// The exit code of an error.
 fn exit_of(error: &anyhow::Error) -> Exit {
     let told = error.downcast_ref::<CliError>().map(|told| told.exit);
     told.or_else(|| error.downcast_ref::<Fatal>().map(Fatal::exit)).unwrap_or(Exit::Error)

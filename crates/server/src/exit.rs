@@ -26,7 +26,6 @@ pub(crate) enum Exit {
     Killed = 130,
 }
 
-/// The list for `kvstore --help`.
 pub(crate) const HELP: &str = "Exit codes: 0 done; 1 there is no such key, the node is unhealthy, or there is a problem; 2 wrong usage, or the \
 server refused; 3 a directory can't be used; 4 the data is damaged; 5 a write or sync failed; 6 the address can't be listened on; 7 the server \
 can't be reached; 8 a condition did not hold; 130 a signal cut it short. Each command's --help has its own.";
@@ -35,7 +34,6 @@ can't be reached; 8 a condition did not hold; 130 a signal cut it short. Each co
 pub(crate) const READ_HELP: &str =
     "Exit codes: 0 done; 1 there is no such key; 2 wrong usage, or the server refused; 7 the server can't be reached.";
 
-/// The list for the help of `delete`.
 pub(crate) const KEY_HELP: &str = "Exit codes: 0 done; 1 there is no such key; 2 wrong usage, or the server refused; 7 the server can't be \
 reached; 8 the condition did not hold.";
 
@@ -43,18 +41,15 @@ reached; 8 the condition did not hold.";
 pub(crate) const CLIENT_HELP: &str =
     "Exit codes: 0 done; 2 wrong usage, or the server refused; 7 the server can't be reached; 8 a condition did not hold.";
 
-/// The list for `kvstore watch --help`.
 pub(crate) const WATCH_HELP: &str = "Exit codes: 0 nobody reads its output any more; 2 wrong usage, changes that the server does not keep any more, or another refusal; 7 the server \
 can't be reached; 130 a signal ended it.";
 
-/// The list for `kvstore health --help`.
 pub(crate) const HEALTH_HELP: &str = "Exit codes: 0 the node is healthy; 1 the node says that it is not; 2 wrong usage, or the server refused; 7 the server can't be reached.";
 
 /// The list for `kvstore import --help` and `kvstore export --help`.
 pub(crate) const TRANSFER_HELP: &str = "Exit codes: 0 done; 2 wrong usage, entries that can't be read, written or stored, or the server refused; \
 7 the server can't be reached; 130 a signal cut it short.";
 
-/// The list for `kvstore cluster --help`.
 pub(crate) const CLUSTER_HELP: &str = "Exit codes: 0 done; 1 `status` finds no leader, or with --check any fault; 2 wrong usage, or the server refused; 3 the data directory can't be used; 4 the data \
 is damaged; 7 the server can't be reached.";
 
@@ -68,7 +63,6 @@ pub(crate) const LOCAL_HELP: &str = "Exit codes: 0 done; 2 wrong usage, or an ou
 pub(crate) const BACKUP_HELP: &str = "Exit codes: 0 done; 2 wrong usage, or the server refused; 3 a directory can't be used: it \
 holds something, is full, or is not a backup that this version reads; 4 the backup is damaged; 7 the server can't be reached, or broke off; 130 a signal cut it short.";
 
-/// The list for `kvstore serve --help`.
 pub(crate) const SERVE_HELP: &str = "Exit codes: 0 stopped by a signal; 2 wrong usage or settings; 3 the data directory can't be used; \
 4 the data is damaged; 5 a write or sync failed while running; 6 the address can't be listened on; 130 a second signal cut the shutdown short.\n\
 Settings: flags go before the environment, the environment before the file, the file before the defaults.";

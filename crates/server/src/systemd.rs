@@ -28,7 +28,6 @@ pub(crate) fn notify_ready() -> io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address).map(drop)
 }
 
-/// Whether stderr goes to the journal.
 pub(crate) fn logs_to_journal() -> bool {
     static TO_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
         let stream = settings::journal_stream();

@@ -22,7 +22,6 @@ impl Settings {
         .collect()
     }
 
-    /// How a pooler before the database works.
     pub(crate) fn pooling(&self) -> Pooling {
         self.database_pooling.parse().unwrap_or_default()
     }

@@ -53,7 +53,6 @@ impl Given {
         Ok(settings)
     }
 
-    /// The sources put together.
     fn merged(&self) -> anyhow::Result<Settings> {
         let mut settings = self.typed.clone();
         if let Some(file) = self.file() {
@@ -82,7 +81,6 @@ impl Given {
         Some(ServerBeside { url: format!("{}://{}", settings.scheme(), reachable(settings.listen)), certificate: settings.tls_cert })
     }
 
-    /// The settings file.
     pub(super) fn file(&self) -> Option<&Path> {
         self.typed.config.as_deref()
     }

@@ -10,16 +10,11 @@ use super::{Given, Settings, file};
 /// What stands for a secret that is set.
 const HIDDEN: &str = "(hidden)";
 
-/// Where a value came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// This flag.
     Flag(String),
-    /// This variable.
     Environment(String),
-    /// This file.
     File(PathBuf),
-    /// Nobody gave one.
     Default,
 }
 

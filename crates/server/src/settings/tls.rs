@@ -12,7 +12,6 @@ impl Settings {
         Some((self.tls_cert.as_deref()?, self.tls_key.as_deref()?))
     }
 
-    /// How the URL of this server begins.
     pub(crate) const fn scheme(&self) -> &'static str {
         if self.tls_cert.is_some() || self.tls_self_signed { "https" } else { "http" }
     }

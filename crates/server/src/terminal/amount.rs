@@ -40,7 +40,6 @@ pub(crate) enum Total {
         about: u64,
         seen: Arc<AtomicU64>,
     },
-    /// As many items.
     Items(u64),
     Unknown,
 }

@@ -13,7 +13,6 @@ pub(crate) fn counted(total: u64, doing: &'static str) -> ProgressBar {
     ProgressBar::new(total).with_style(style("{msg}  {wide_bar} {percent:>3} %  {human_pos}/{human_len} records ")).with_message(doing)
 }
 
-/// A bar whose message says it all.
 pub(crate) fn message() -> ProgressBar {
     ProgressBar::new(0).with_style(style("{wide_bar} {percent:>3} %  {msg} "))
 }

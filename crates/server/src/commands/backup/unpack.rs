@@ -17,9 +17,7 @@ use crate::{error::Fatal, exit::Exit};
 /// What becomes known on the way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The bytes of all files.
     Total(u64),
-    /// Bytes that were written.
     Received(u64),
 }
 

@@ -37,7 +37,6 @@ impl Distribution {
     }
 }
 
-/// Chooses records, by their numbers.
 #[derive(Debug, Clone)]
 pub(super) struct Chooser {
     records: u64,

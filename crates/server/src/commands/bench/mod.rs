@@ -124,7 +124,6 @@ fn parse_prefix(text: &str) -> Result<String, String> {
     }
 }
 
-/// What a run works with.
 struct Session {
     signals: Signals,
     /// By a first signal.

@@ -19,7 +19,6 @@ pub(super) struct Done {
     pub(super) entries: u64,
 }
 
-/// An operation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Failure {
     /// What such failures are counted under.

@@ -19,7 +19,6 @@ use tokio::sync::Semaphore;
 /// How long operations that were due in time may be sent after the end.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// When a run ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Limit {
     Operations(u64),

@@ -37,7 +37,6 @@ const DELETES_UNDER_WAY: usize = 64;
 /// Times that a request of loading or deleting is sent.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// The records of a run.
 #[derive(Debug)]
 pub(super) struct Records {
     prefix: String,
@@ -66,12 +65,10 @@ impl Records {
         Self { prefix: prefix.to_owned(), loaded, count: AtomicU64::new(loaded), value_bytes, random }
     }
 
-    /// How many there are now.
     pub(super) fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// How many were loaded at first.
     pub(super) const fn loaded(&self) -> u64 {
         self.loaded
     }
@@ -97,7 +94,6 @@ impl Records {
         self.random.slice(from..from + self.value_bytes)
     }
 
-    /// Whether a run writes such keys.
     fn is_ours(&self, key: &Key) -> bool {
         let digits = key.as_str().strip_prefix(&self.prefix).and_then(|rest| rest.strip_prefix(NAME));
         digits.is_some_and(|digits| digits.len() == DIGITS && digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')))

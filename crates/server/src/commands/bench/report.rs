@@ -15,7 +15,6 @@ use crate::terminal::escape::escape_for_terminal;
 
 /// Columns of the longest bar of the histogram.
 const BAR_COLUMNS: u64 = 40;
-/// What a run is told by.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     #[serde(flatten)]
@@ -52,7 +51,6 @@ pub(super) struct Head {
     pub(super) load: Option<Load>,
 }
 
-/// How operations were paced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Pacing {
@@ -60,7 +58,6 @@ pub(super) enum Pacing {
     Open,
 }
 
-/// How loading went.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(super) struct Load {
     records: u64,
@@ -74,7 +71,6 @@ struct KindReport {
     per_second: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     latency_us: Option<Latency>,
-    /// The histogram, one bucket after the other.
     buckets: Vec<Bucket>,
     errors: u64,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -137,7 +133,6 @@ impl Report {
         self.operations == 0 && self.errors > 0
     }
 
-    /// The report as text.
     pub(super) fn text(&self) -> String {
         let mut lines = vec![self.headline()];
         if let Some(load) = self.head.load {

@@ -28,7 +28,6 @@ const TICK: Duration = Duration::from_millis(500);
 /// How long a connection stays away after a request that can't be answered now.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What is to be done.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) workload: Workload,

@@ -14,7 +14,6 @@ use super::{
 const LATENCY_US_MAX: u64 = 600_000_000;
 const DIGITS: u8 = 3;
 
-/// All operations of a run.
 #[derive(Debug, Clone)]
 pub(super) struct Tally {
     kinds: BTreeMap<Kind, Lane>,
@@ -22,7 +21,6 @@ pub(super) struct Tally {
     recent: Histogram<u64>,
 }
 
-/// The operations of one kind.
 #[derive(Debug, Clone)]
 pub(super) struct Lane {
     /// Latencies of those that succeeded, in microseconds.
@@ -34,7 +32,6 @@ pub(super) struct Lane {
     pub(super) entries: u64,
 }
 
-/// Errors of one kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Errors {
     pub(super) count: u64,
@@ -42,7 +39,6 @@ pub(super) struct Errors {
     pub(super) first: String,
 }
 
-/// What was done.
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) tally: Tally,
@@ -79,12 +75,10 @@ impl Tally {
         self.kinds.iter().map(|(kind, lane)| (*kind, lane))
     }
 
-    /// Operations that succeeded.
     pub(super) fn done(&self) -> u64 {
         self.kinds.values().map(|lane| lane.latencies.len()).sum()
     }
 
-    /// Operations that did not.
     pub(super) fn failed(&self) -> u64 {
         self.kinds.values().map(Lane::failed).sum()
     }

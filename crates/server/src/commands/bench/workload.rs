@@ -21,7 +21,6 @@ pub(super) enum Workload {
     F,
 }
 
-/// A kind of operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Read,
@@ -43,7 +42,6 @@ impl Workload {
         }
     }
 
-    /// The kind of the next operation.
     pub(super) fn draw(self, random: &mut impl Rng) -> Kind {
         let mut left = random.random_range(0..100);
         for (kind, percent) in self.mix() {

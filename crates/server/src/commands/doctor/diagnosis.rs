@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 
-/// How something was found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Level {
@@ -11,15 +10,11 @@ pub(super) enum Level {
     Problem,
 }
 
-/// One thing that was looked at.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Diagnosis {
-    /// What was looked at.
     pub(super) check: &'static str,
     pub(super) level: Level,
-    /// How it is.
     pub(super) detail: String,
-    /// What to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) advice: Option<String>,
 }

@@ -21,7 +21,6 @@ use crate::settings::Settings;
 const SPACE: &str = "space";
 const FILE_SYSTEM: &str = "filesystem";
 const SYNC: &str = "sync";
-/// Syncs that are measured.
 const SYNCS: usize = 32;
 /// A durable write waits for a sync: one that takes longer is felt.
 const SLOW: Duration = Duration::from_millis(20);

@@ -4,7 +4,6 @@ use std::{fmt, fs, os::unix::fs::MetadataExt, path::Path};
 
 use crate::terminal::escape::escape;
 
-/// A process that holds something.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Process {
     id: u32,
@@ -26,7 +25,6 @@ impl Process {
     }
 }
 
-/// Who holds the lock on a file.
 pub(super) fn holder_of_lock(path: &Path) -> Option<Process> {
     let inode = fs::metadata(path).ok()?.ino();
     lock_holder(&fs::read_to_string("/proc/locks").ok()?, inode).map(Process::of)
@@ -42,7 +40,6 @@ fn lock_holder(locks: &str, inode: u64) -> Option<u32> {
     })
 }
 
-/// Who listens on a TCP port.
 pub(super) fn holder_of_port(port: u16) -> Option<Process> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].iter().filter_map(|path| fs::read_to_string(path).ok());
     let sockets: Vec<String> = tables.flat_map(|table| listening(&table, port)).collect();
