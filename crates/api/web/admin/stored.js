@@ -15,11 +15,12 @@ export function parseEntry(json) {
 
 export const asBytes = (entry) => ({ ...entry, form: "base64", value: base64OfText(entry.value) });
 
+/** An item would lose the white space around a document, and write the escapes of a string in its own way. */
+const isAltered = (json) => /[\r\n]|^\s|\s$/u.test(json) || (json.startsWith('"') && JSON.stringify(JSON.parse(json)) !== json);
+
 /** The members that store an entry again, byte for byte: JSON texts without line breaks. */
 export function itemMembers(given) {
-  // An item would lose the white space around a document, and write the escapes of a string in its own way.
-  const isAltered = given.form === "document" && (/[\r\n]|^\s|\s$/u.test(given.value) || (given.value.startsWith('"') && given.value.includes("\\")));
-  const { key, form, value, type } = isAltered ? asBytes(given) : given;
+  const { key, form, value, type } = given.form === "document" && isAltered(given.value) ? asBytes(given) : given;
   const parts = [["key", key], ["value", value], ["encoding", form === "base64" ? form : null], ["content_type", type]];
   return parts.filter(([, text]) => text !== null).map(([name, text]) => [name, name === "value" && form === "document" ? text : JSON.stringify(text)]);
 }

@@ -20,6 +20,7 @@ fn a_lost_node_stands_out_with_the_command_that_replaces_it() {
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/", running[0].url));
     browser.wait("the link", "!document.getElementById('nodes-link').hidden");
+    browser.wait("a preview", "document.querySelector('.key .preview')?.innerText === '1'");
     browser.click("#nodes-link");
     browser.wait("three nodes", &format!("{ROWS}.length === 3 && !{ROWS}.some((row) => row.classList.contains('lost'))"));
     assert_eq!(browser.run("return document.querySelector('#nodes-list .tag').parentElement.firstChild.textContent"), nodes.address(0));

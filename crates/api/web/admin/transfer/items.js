@@ -4,9 +4,7 @@ import { mistake, object } from "../json.js";
 
 const KEY_CHARS_MAX = 255;
 const TTL_SECONDS_MAX = 315_360_000;
-/** What a store gives each entry. An export with metadata has them all. */
-const METADATA = ["version", "revision", "created_at", "updated_at"];
-export const ITEM_MEMBERS = ["key", "value", "encoding", "content_type", "ttl", "expires_at", ...METADATA];
+export const ITEM_MEMBERS = ["key", "value", "encoding", "content_type", "ttl", "expires_at", "version", "revision", "created_at", "updated_at"];
 
 export const quoted = JSON.stringify;
 
@@ -100,11 +98,11 @@ export class Items {
     this.#items.set(key, { key, place, json: object(kept), expiresAt });
   }
 
-  /** An export of a later version may have more members. In any other item an unknown one is a mistake. */
+  /** An export of a later version, known by its revision, may have more members. In any other item an unknown one is a mistake. */
   #checkMembers(entry) {
     for (const name of entry.keys()) {
       if (ITEM_MEMBERS.includes(name)) continue;
-      if (!METADATA.every((known) => entry.has(known))) throw new Error(`the member ${quoted(name)} is unknown`);
+      if (!entry.has("revision")) throw new Error(`the member ${quoted(name)} is unknown`);
       this.warn(`had the member ${quoted(name)} of a later version, which is not kept`);
     }
   }

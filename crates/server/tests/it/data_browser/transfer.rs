@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{drop_file, expect_quiet, keys, open, wait_for};
+use super::{click_line, drop_file, expect_quiet, import_items, keys, open, wait_for};
 use crate::{
     chromium::Browser,
     running::{Server, expect_exit},
@@ -116,6 +116,84 @@ fn a_form_is_never_guessed_from_one_member() {
     wait_for(&browser, "2 entries had the member \"owner\" of a later version");
     confirm(&browser, "2 entries");
     assert_eq!(get("b"), "of b");
+    drop(browser);
+    server.stop();
+}
+
+#[test]
+fn files_of_other_stores_give_the_entries_of_the_command_line() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+    let [by_page, by_command] = folders.each_ref().map(|folder| Server::start(folder.path(), &[]));
+    let browser = Browser::start();
+    open(&browser, &by_page);
+    let deno = concat!(
+        r#"{"key":[{"type":"string","value":"deno"},{"type":"number","value":7}],"versionstamp":"06","value":{"type":"object","#,
+        r#""value":{"b":{"type":"Array","value":[{"type":"null","value":null}]},"a":{"type":"number","value":1.10}}}}"#,
+        "\n",
+        r#"{"key":[{"type":"string","value":"bytes"}],"value":{"type":"Uint8Array","value":"_w"}}"#,
+    );
+    // Each has another number of entries than the one before, so that the message of its end is its own.
+    for (text, stored) in [
+        (r#"[{"key":"consul","flags":0,"value":"MQ==","namespace":"default","partition":"default"}]"#, "1 entry"),
+        (r#"[{"key":"cloud","value":"/w==","base64":true},{"key":"flare","value":"1","metadata":{"a":1}}]"#, "2 entries"),
+        (r#"{"db":0,"key":"redis","ttl":-1,"type":"string","value":"1","size":1}"#, "1 entry"),
+        (deno, "2 entries"),
+        (r#"{"header":{"revision":3},"kvs":[{"key":"ZXRjZA==","value":"Mg==","version":1}],"count":1}"#, "1 entry"),
+        ("{\n \"header\": \"a map\",\n \"nested\": {\n  \"a\": 1.10\n }\n}\n", "2 entries"),
+        (r#"{"items":[{"key":"batch","value":[1]}]}"#, "1 entry"),
+    ] {
+        offer(&browser, "other.json", text);
+        confirm(&browser, stored);
+        expect_exit(&by_command.client(&["import", "-"], text.as_bytes()), 0);
+    }
+    let [page, command] = [&by_page, &by_command].map(|server| expect_exit(&server.client(&["export"], b""), 0));
+    assert_eq!(page, command);
+    drop(browser);
+    by_page.stop();
+    by_command.stop();
+}
+
+/// The page refused the table of `kvstore export`, and had none of its own.
+#[test]
+fn exports_are_those_of_the_command_line_and_come_back() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start(folder.path(), &[]);
+    let export = |options: &[&str]| expect_exit(&server.client(&[&["export"], options].concat(), b""), 0);
+    let items = [
+        json!({ "key": "shop/1", "value": { "name": "=Ann", "total": -7.5, "zip": "01234" } }),
+        json!({ "key": "shop/2", "value": "x;=1+1;" }),
+        json!({ "key": "shop/3", "value": "/wA=", "encoding": "base64", "content_type": "image/png" }),
+    ];
+    import_items(&server, &items);
+    expect_exit(&server.client(&["put", "shop/4", "[\n 1\n]\n", "--content-type", "application/json"], b""), 0);
+    let before = export(&[]);
+    let browser = Browser::start();
+    open(&browser, &server);
+    click_line(&browser, "shop/");
+    for (clicks, options) in [
+        (&["[name=compact]"][..], &["--compact"][..]),
+        (&["[value=entries]", "option[value=',']"], &["--format", "csv"]),
+        (&["[value=columns]", "option[value=';']"], &["--format", "csv", "--columns", "--delimiter", ";"]),
+        (&[], &[]),
+    ] {
+        // The file is taken before it is downloaded.
+        browser.run(
+            "window.saved = null; HTMLAnchorElement.prototype.click = () => {};
+             URL.createObjectURL = (blob) => { if (/csv|ndjson/.test(blob.type)) window.saved = blob; return 'blob:'; }",
+        );
+        browser.click("#list-menu summary");
+        browser.click("#export");
+        clicks.iter().chain(&["#export-ok"]).for_each(|control| browser.click(&format!("#export-form {control}")));
+        browser.wait("the file", "window.saved");
+        let file = browser.run("return window.saved.bytes().then((bytes) => new TextDecoder('utf-8', { ignoreBOM: true }).decode(bytes))");
+        assert_eq!(file, export(options), "{options:?}");
+        if options != ["--compact"] {
+            expect_exit(&server.client(&["put", "shop/1", "changed"], b""), 0);
+            offer(&browser, "kvstore.txt", file.as_str().expect("a text"));
+            confirm(&browser, "4 entries");
+            assert_eq!(export(&[]), before, "{options:?}");
+        }
+    }
     drop(browser);
     server.stop();
 }

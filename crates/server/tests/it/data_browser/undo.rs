@@ -72,6 +72,23 @@ fn undo_restores_bytes_types_and_expiry_and_leaves_newer_values() {
     server.stop();
 }
 
+/// A pattern for JSON strings ran out of stack.
+#[test]
+fn a_value_of_megabytes_with_many_escapes_is_kept_for_its_undo() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start(folder.path(), &[]);
+    let browser = Browser::start();
+    open(&browser, &server);
+    let is_kept =
+        "return Promise.all(['json', 'stored'].map((name) => import(`/kv-store/assets/admin/${name}.js`))).then(([json, stored]) => {
+        const item = JSON.stringify({ key: '日', value: 'a\\n'.repeat(8e6) });
+        return json.isJson(item) && json.object(stored.itemMembers(stored.parseEntry(item))) === item;
+    })";
+    assert_eq!(browser.run(is_kept), true);
+    drop(browser);
+    server.stop();
+}
+
 #[test]
 fn a_deletion_beyond_what_the_page_keeps_says_so_beforehand() {
     let folder = tempfile::tempdir().expect("a folder");
