@@ -90,6 +90,13 @@ async fn reopened(dir: &Path) -> RaftLog {
     open(dir)
 }
 
+/// Waits until the purged files are deleted: a thread does that, also after the log's last handle.
+fn until_one_file(dir: &Path) {
+    let is_log = |file: &std::fs::DirEntry| file.path().extension().is_some_and(|extension| extension == "log");
+    let is_one = || Ok(std::fs::read_dir(dir)?.flatten().filter(is_log).count() == 1);
+    kvstore_testkit::wait_until("the earlier files are deleted", Duration::from_secs(30), is_one).expect("in time");
+}
+
 struct Builder(AtomicUsize, TempDir);
 
 impl StoreBuilder<Types, RaftLog, StateMachine> for Builder {
@@ -126,7 +133,11 @@ async fn files_from_before_a_snapshot_do_not_keep_later_ones() {
     open(dir.path()).blocking_append(blanks(1, 0..3)).await.expect("written");
     let mut log = reopened(dir.path()).await;
     log.purge(log_id(1, 100)).await.expect("purged");
+    until_one_file(dir.path());
+    drop(log);
+    let mut log = reopened(dir.path()).await;
     log.blocking_append(blanks(1, 101..104)).await.expect("written");
+    until_one_file(dir.path());
     drop(log);
     for restart in 0..2 {
         let mut log = reopened(dir.path()).await;
@@ -205,6 +216,7 @@ async fn a_log_whose_oldest_file_begins_with_truncated_entries_has_those_that_re
     log.blocking_append(blanks(2, 3..8)).await.expect("written");
     log.purge(log_id(1, 2)).await.expect("purged");
     log.blocking_append(blanks(2, 8..9)).await.expect("written");
+    until_one_file(dir.path());
     drop(log);
     assert_eq!(terms(&mut reopened(dir.path()).await).await, [3, 4, 5, 6, 7, 8].map(|index| (2, index)));
 }
