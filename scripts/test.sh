@@ -52,7 +52,8 @@ steps_beside() {
     step "the Debian package" scripts/test-package.sh "$built/kvstore"
     step "short torture" "$built/kvstore-torture" short
     step "short torture over PostgreSQL" "$built/kvstore-torture" postgres --restarts 4 --histories 1
-    step "short torture of a cluster" "$built/kvstore-torture" cluster --rounds 3 --failovers 2 --handovers 2
+    step "short torture of a cluster" "$built/kvstore-torture" cluster --failovers 2 --handovers 2 --rate 200 \
+        --rounds 3 --seed 1 --faults all-killed,power-cut,leader-isolated,node-paused,node-replaced,lead-moved
     # Everything that is measured, for a moment: whether it works, not how fast it is.
     step "short bench" "$built/kvstore-bench" --quick \
         --only hot-get --only put --only batch --only pages --only mixed --only latency --only transfers --only changes --only postgres --only cluster

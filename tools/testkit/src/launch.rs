@@ -72,9 +72,15 @@ impl Launch {
     /// A client command of the same binary for this server.
     #[must_use]
     pub fn client(&self, verb: &str) -> Command {
-        let mut command = isolated(self.binary.as_os_str());
+        let mut command = self.command();
         command.args([verb, "--url", &self.url()]);
         command
+    }
+
+    /// The same binary, without arguments or settings.
+    #[must_use]
+    pub fn command(&self) -> Command {
+        isolated(self.binary.as_os_str())
     }
 }
 

@@ -3,7 +3,8 @@
 //! What a link does is a state that all its connections follow at once, those that are open and those to come. It knows bytes alone.
 
 use std::{
-    net::{Ipv4Addr, TcpListener as StdListener},
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, TcpListener as StdListener},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -46,13 +47,15 @@ pub enum Flow {
 }
 
 /// What the link does now.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 struct State {
     /// The port that it leads to.
     server: u16,
     to_server: Flow,
     to_client: Flow,
     refusing: bool,
+    /// Clients whose bytes wait in both directions.
+    held: BTreeSet<IpAddr>,
     /// How often everything was cut.
     cuts: u64,
     /// How often each direction was closed.
@@ -111,6 +114,13 @@ impl Proxy {
         self.set(Direction::ToClient, flow);
     }
 
+    /// Holds both directions for the clients at one address, until `heal`. Other clients are not affected.
+    pub fn hold_client(&self, address: IpAddr) {
+        self.state.send_modify(|state| {
+            state.held.insert(address);
+        });
+    }
+
     /// Cuts every connection, and leads new ones to another port on 127.0.0.1: a failover.
     pub fn lead_to(&self, server: u16) {
         self.state.send_modify(|state| {
@@ -147,7 +157,9 @@ impl Proxy {
 
     /// Everything passes again. What was cut stays cut.
     pub fn heal(&self) {
-        self.state.send_modify(|state| *state = State { to_server: Flow::Pass, to_client: Flow::Pass, refusing: false, ..*state });
+        self.state.send_modify(|state| {
+            *state = State { to_server: Flow::Pass, to_client: Flow::Pass, refusing: false, held: BTreeSet::new(), ..*state };
+        });
     }
 
     /// Connections that were ever taken.
@@ -173,8 +185,9 @@ impl Drop for Proxy {
 }
 
 impl State {
-    const fn flow(&self, direction: Direction) -> Flow {
+    fn flow(&self, direction: Direction, client: IpAddr) -> Flow {
         match direction {
+            _ if self.held.contains(&client) => Flow::Hold,
             Direction::ToServer => self.to_server,
             Direction::ToClient => self.to_client,
         }
@@ -208,14 +221,15 @@ async fn accept(listener: StdListener, states: watch::Receiver<State>, accepted:
 
 async fn connection(client: TcpStream, mut states: watch::Receiver<State>) -> Result<()> {
     let State { server, cuts, .. } = *states.borrow_and_update();
+    let address = client.peer_addr()?.ip();
     let both = async {
         let server = TcpStream::connect((Ipv4Addr::LOCALHOST, server)).await?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
         let (from_client, to_client) = client.into_split();
         let (from_server, to_server) = server.into_split();
-        let forth = pump(from_client, to_server, Direction::ToServer, states.clone());
-        let back = pump(from_server, to_client, Direction::ToClient, states.clone());
+        let forth = pump(from_client, to_server, Direction::ToServer, address, states.clone());
+        let back = pump(from_server, to_client, Direction::ToClient, address, states.clone());
         tokio::try_join!(forth, back).map(|_| ())
     };
     let mut watched = states.clone();
@@ -226,14 +240,20 @@ async fn connection(client: TcpStream, mut states: watch::Receiver<State>) -> Re
 }
 
 /// Carries bytes one way until their end, which it carries too. An error cuts the connection.
-async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, direction: Direction, mut states: watch::Receiver<State>) -> Result<()> {
+async fn pump(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    direction: Direction,
+    client: IpAddr,
+    mut states: watch::Receiver<State>,
+) -> Result<()> {
     let closes = states.borrow().closes(direction);
     let mut closed = states.clone();
     let carry = async {
         let mut piece = vec![0; PIECE];
         loop {
             let read = from.read(&mut piece).await?;
-            passes(direction, &mut states).await?;
+            passes(direction, client, &mut states).await?;
             match piece.get(..read) {
                 Some(bytes) if !bytes.is_empty() => to.write_all(bytes).await?,
                 _ => return anyhow::Ok(()),
@@ -249,9 +269,9 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, direction: Direct
 }
 
 /// Waits until bytes may pass.
-async fn passes(direction: Direction, states: &mut watch::Receiver<State>) -> Result<()> {
+async fn passes(direction: Direction, client: IpAddr, states: &mut watch::Receiver<State>) -> Result<()> {
     loop {
-        let flow = states.borrow_and_update().flow(direction);
+        let flow = states.borrow_and_update().flow(direction, client);
         match flow {
             Flow::Pass => return Ok(()),
             Flow::Delay(delay) => {

@@ -1,9 +1,11 @@
 /* Preloaded into a server: once the file named by TORTURE_TRIGGER exists, writes or syncs of the write-ahead log (`wal/<number>.log`, or
  * `raft/<number>.log`) fail.
  * The file's first word says which calls fail (`write`, `torn`: a write that stores half of its data first, or `sync`), and its
- * second word how (EIO or ENOSPC). With the word `stall` syncs wait until the file is gone, and with `slow` each waits a moment; both
- * succeed. Nothing else is touched. */
+ * second word how (EIO or ENOSPC). With the word `stall` syncs wait until the file is gone, and with `slow` each waits for the
+ * milliseconds that follow; both succeed.
+ * Where TORTURE_SOURCE names a loopback address, the server's connections come from it, so that a proxy can tell the nodes apart. */
 #define _GNU_SOURCE
+#include <arpa/inet.h>
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -17,7 +19,7 @@
 enum call { WRITE, SYNC };
 
 /* A stall ends after this many looks at the file, also if nobody removes it: two minutes. */
-enum { STALL_LOOKS_MAX = 12000, STALL_LOOK_US = 10000, SLOW_SYNC_US = 150000 };
+enum { STALL_LOOKS_MAX = 12000, STALL_LOOK_US = 10000 };
 
 static int is_log(int fd) {
     char link[64], path[4096];
@@ -44,7 +46,7 @@ static int failure(enum call call, int fd, int *torn) {
         return 0;
     }
     if (strncmp(text, "slow", 4) == 0) {
-        if (call == SYNC) usleep(SLOW_SYNC_US);
+        if (call == SYNC) usleep(1000 * atoi(text + 4));
         return 0;
     }
     *torn = strncmp(text, "torn", 4) == 0;
@@ -90,4 +92,13 @@ int fsync(int fd) {
     if (!error) return (int)syscall(SYS_fsync, fd);
     errno = error;
     return -1;
+}
+
+int connect(int fd, const struct sockaddr *to, socklen_t size) {
+    const char *source = getenv("TORTURE_SOURCE");
+    struct sockaddr_in from = {.sin_family = AF_INET};
+    if (source && to->sa_family == AF_INET && inet_pton(AF_INET, source, &from.sin_addr) == 1) {
+        if (bind(fd, (const struct sockaddr *)&from, sizeof from) != 0) return -1;
+    }
+    return (int)syscall(SYS_connect, fd, to, size);
 }

@@ -1,6 +1,7 @@
 //! `Listener`: a client that knows only the change feed, and rebuilds the store from it while the server crashes and starts again.
 //!
-//! It reads on from its cursor after each failure. What it has rebuilt is compared with what the store's pages show.
+//! It reads on from its cursor after each failure. What it has rebuilt is compared with what the store's pages show, and the
+//! puts that it received can be compared with those of other listeners.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::value;
 use crate::verify::{Contents, ReadEntry};
 use crate::workload::PREFIX;
 
@@ -20,6 +22,7 @@ use crate::workload::PREFIX;
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 
 const POLL: Duration = Duration::from_millis(10);
+const AFTER_ERROR: Duration = Duration::from_millis(50);
 
 /// What was read so far.
 #[derive(Default)]
@@ -36,11 +39,55 @@ struct Rebuilt {
     /// The entries that were removed after they had expired, by their revisions.
     expired: BTreeMap<String, u64>,
     counts: [u64; 3],
+    /// Whether a 410 is acceptable: the listener then reads the entries again.
+    may_resync: bool,
+    resyncs: u64,
+    /// Recorded where `may_resync` is set.
+    stream: Stream,
     /// An answer that a listener must never get.
     fault: Option<String>,
 }
 
+/// The puts that a listener received, in their order.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Stream {
+    pub(crate) puts: Vec<Put>,
+    /// The feed answered 410, and earlier puts are missing.
+    pub(crate) follows_a_gap: bool,
+}
+
+/// A put in the change feed.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Put {
+    pub(crate) revision: u64,
+    pub(crate) key: String,
+    /// The id of the request that wrote the value.
+    pub(crate) op: Option<u64>,
+}
+
 impl Listener {
+    /// A listener at a node that may fall behind the log. It accepts 410, and records its stream.
+    pub(crate) fn resyncing() -> Self {
+        Self { rebuilt: Arc::new(Mutex::new(Rebuilt { may_resync: true, ..Rebuilt::default() })), reading: JoinSet::new() }
+    }
+
+    /// The puts since those that were forgotten.
+    pub(crate) fn stream(&self) -> Stream {
+        self.rebuilt.lock().stream.clone()
+    }
+
+    /// Forgets the puts up to a revision, which the listener has reached.
+    pub(crate) fn forget(&self, revision: u64) {
+        let stream = &mut self.rebuilt.lock().stream;
+        stream.puts.retain(|put| put.revision > revision);
+        stream.follows_a_gap = false;
+    }
+
+    /// How often the feed answered 410.
+    pub(crate) fn resyncs(&self) -> u64 {
+        self.rebuilt.lock().resyncs
+    }
+
     /// Reads on, from a server that is there now. The first time it begins with an empty store.
     pub(crate) async fn listen(&mut self, client: &Client) -> anyhow::Result<()> {
         self.pause().await;
@@ -50,8 +97,8 @@ impl Listener {
             changes.next().await.context("the place of now")?;
             self.rebuilt.lock().cursor = changes.cursor().map(str::to_owned);
         }
-        let rebuilt = Arc::clone(&self.rebuilt);
-        self.reading.spawn(async move { follow(changes, &rebuilt).await });
+        let (client, rebuilt) = (client.clone(), Arc::clone(&self.rebuilt));
+        self.reading.spawn(async move { follow(&client, changes, &rebuilt).await });
         Ok(())
     }
 
@@ -85,7 +132,8 @@ impl Listener {
     }
 }
 
-async fn follow(mut changes: Changes, rebuilt: &Mutex<Rebuilt>) {
+async fn follow(client: &Client, mut changes: Changes, rebuilt: &Mutex<Rebuilt>) {
+    let may_resync = rebuilt.lock().may_resync;
     loop {
         match changes.next().await {
             Ok(page) => {
@@ -93,7 +141,10 @@ async fn follow(mut changes: Changes, rebuilt: &Mutex<Rebuilt>) {
                 page.into_iter().for_each(|change| rebuilt.apply(change));
                 rebuilt.cursor = changes.cursor().map(str::to_owned);
             }
-            Err(error) if error.is_retryable() => tokio::time::sleep(POLL).await,
+            Err(error) if may_resync && error.status() == Some(410) => changes = resync(client, rebuilt).await,
+            // A damaged node answers 500 until it is replaced.
+            Err(error) if may_resync && error.status() == Some(500) => tokio::time::sleep(AFTER_ERROR).await,
+            Err(error) if error.is_retryable() => tokio::time::sleep(AFTER_ERROR).await,
             Err(error) => {
                 rebuilt.lock().fault = Some(format!("the feed says {error}"));
                 return;
@@ -102,12 +153,43 @@ async fn follow(mut changes: Changes, rebuilt: &Mutex<Rebuilt>) {
     }
 }
 
+/// Reads the entries that are there, and returns a reader of the changes after them.
+async fn resync(client: &Client, rebuilt: &Mutex<Rebuilt>) -> Changes {
+    let mut changes = client.changes(Some(PREFIX.to_owned()), false, None).from_beginning();
+    let mut entries = BTreeMap::new();
+    while !changes.is_current() {
+        let Ok(page) = changes.next().await else {
+            tokio::time::sleep(AFTER_ERROR).await;
+            continue;
+        };
+        if changes.is_reset() {
+            entries.clear();
+        }
+        for change in page {
+            match change {
+                Change::Put(entry) => entries.insert(entry.key.as_str().to_owned(), entry),
+                Change::Deleted(key, _) | Change::Expired(key, _) => entries.remove(key.as_str()),
+            };
+        }
+    }
+    let mut rebuilt = rebuilt.lock();
+    rebuilt.entries = entries;
+    rebuilt.cursor = changes.cursor().map(str::to_owned);
+    rebuilt.resyncs += 1;
+    rebuilt.stream = Stream { puts: Vec::new(), follows_a_gap: true };
+    client.changes(Some(PREFIX.to_owned()), false, rebuilt.cursor.clone())
+}
+
 impl Rebuilt {
     fn apply(&mut self, change: Change) {
         let [puts, deletes, expired] = &mut self.counts;
         match change {
             Change::Put(entry) => {
                 *puts += 1;
+                if self.may_resync {
+                    let op = entry.value.as_deref().and_then(value::author).map(|(op, _)| op);
+                    self.stream.puts.push(Put { revision: entry.revision.0, key: entry.key.as_str().to_owned(), op });
+                }
                 self.entries.insert(entry.key.as_str().to_owned(), entry);
             }
             Change::Deleted(key, _) => {
@@ -117,7 +199,9 @@ impl Rebuilt {
             Change::Expired(key, revision) => {
                 *expired += 1;
                 let ended = self.entries.remove(key.as_str());
-                if ended.as_ref().map(|entry| entry.revision) != Some(revision) {
+                // An entry that had expired before a resync was not among its entries.
+                let was_hidden = ended.is_none() && self.resyncs > 0;
+                if ended.as_ref().map(|entry| entry.revision) != Some(revision) && !was_hidden {
                     self.fault = Some(format!("{key} expired with revision {revision}, and the feed had told of {ended:?}"));
                 }
                 self.expired.insert(key.as_str().to_owned(), revision.0);

@@ -3,7 +3,8 @@
 //! Each test is a file or folder: crashes (kill -9), linearizability, fsync before acknowledgement, power loss, I/O errors, a sync that
 //! stalls, a full disk, a disk that runs full under load, failures of PostgreSQL and Redis, failover. The clients' requests are recorded in
 //! a journal, which `verify` compares with the contents of the store; a `listener` rebuilds them from the change feed; `linear` checks
-//! histories. The server is a black box, known as a process and over HTTP only. All processes, mounts and files are removed at the end;
+//! histories of single keys, and `transactions` those over several.
+//! The server is a black box, known as a process and over HTTP only. All processes, mounts and files are removed at the end;
 //! after a failure, logs and data are kept.
 
 mod cli;
@@ -30,6 +31,7 @@ mod shim;
 mod stalled_sync;
 mod summary;
 mod sync_order;
+mod transactions;
 mod value;
 mod verify;
 mod workload;

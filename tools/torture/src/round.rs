@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::journal::{Journal, Op};
 use crate::listener::Listener;
 use crate::verify::{Baseline, Contents, verify};
-use crate::workload::{Counts, Load, Shared};
+use crate::workload::{Counts, Load, Shape, Shared};
 use crate::{observe, repeat};
 
 /// The state of the test over many cycles with the same store.
@@ -21,6 +21,7 @@ pub(crate) struct Rounds {
     before: Baseline,
     /// Reads the change feed beside the load, where the store has one.
     listener: Option<Listener>,
+    shape: Shape,
     pub(crate) faults: Vec<String>,
     /// Acknowledged requests of all cycles.
     pub(crate) counts: Counts,
@@ -36,6 +37,10 @@ pub(crate) const ALL_KINDS_MAX: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(10);
 
 impl Rounds {
+    pub(crate) fn with_shape(shape: Shape) -> Self {
+        Self { shape, ..Self::default() }
+    }
+
     /// Lets a listener follow the changes: before the first load, and after a crash where it paused or the address is a new one.
     pub(crate) async fn listen(&mut self, client: &Client) -> anyhow::Result<()> {
         self.listener.get_or_insert_default().listen(client).await
@@ -50,7 +55,7 @@ impl Rounds {
 
     /// Starts the load.
     pub(crate) fn load(&self, clients: &[Client]) -> Load {
-        Load::start(clients, &self.journal)
+        Load::start(clients, &self.journal, self.shape)
     }
 
     /// Runs the load for at least `least`, and until every kind of request was acknowledged.

@@ -1,4 +1,5 @@
-//! `Shim`: a preloaded library (`LD_PRELOAD`) through which writes and syncs of a server's write-ahead log fail or stall.
+//! `Shim`: a preloaded library (`LD_PRELOAD`) through which writes and syncs of a server's write-ahead log fail or stall, and its
+//! connections get a source address.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

@@ -160,3 +160,17 @@ fn one_direction_can_be_closed_while_the_other_goes_on() {
     say(&mut server, "still here");
     hears(&mut client, "still here");
 }
+
+#[test]
+fn only_the_client_that_is_held_waits() {
+    let proxy = echo();
+    let mut stream = connect(&proxy);
+    proxy.hold_client([127, 0, 1, 1].into());
+    say(&mut stream, "another client is held");
+    hears(&mut stream, "another client is held");
+    proxy.hold_client([127, 0, 0, 1].into());
+    say(&mut stream, "late");
+    hears_nothing(&mut stream);
+    proxy.heal();
+    hears(&mut stream, "late");
+}

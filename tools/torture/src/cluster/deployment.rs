@@ -1,123 +1,171 @@
-//! `Deployment`: the nodes of a cluster, each with a disk of its own that can lose its power, run full, and be slow. What they say to each other
-//! goes through proxies that inject network faults.
+//! `Deployment`: the nodes of a running cluster and a spare machine, and what a client can find out about them. Nodes are named by their
+//! index; the spare one has the last.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::Context as _;
+use bytes::Bytes;
 use kvstore_client::Client;
-use kvstore_testkit::{Launch, Proxy, Signal};
+use tokio::time::Instant;
 
-use crate::mount::Disk;
-use crate::server::Server;
+use super::fault::Fault;
+use super::limits::Peaks;
+use super::node::Node;
+use super::patience::eventually;
 use crate::setup::Setup;
 use crate::shim::Shim;
-
-/// Room for the data and the log of a node. An image takes what is written to it.
-const DISK_MIB: u64 = 2_048;
-/// A node that was down for longer than it takes to write this much gets a copy of the data.
-const LOG_KEPT_MB: &str = "1";
+use crate::workload::request;
 
 /// A running cluster, stopped when it is dropped.
 pub(super) struct Deployment {
-    pub(super) nodes: Vec<Node>,
+    machines: Vec<Node>,
+    pub(super) peaks: Peaks,
+    /// For each fault that the cluster must get over by itself: the times until it took writes again.
+    pub(super) outages: BTreeMap<Fault, Vec<Duration>>,
+    /// Whether the cold values are in tables and no longer in the log, so that a new node needs a copy.
+    pub(super) has_cold_values: bool,
 }
 
-pub(super) struct Node {
-    launch: Launch,
-    /// `None` while the node is down.
-    pub(super) server: Option<Server>,
-    pub(super) client: Client,
-    /// The way of the other nodes to this one.
-    pub(super) links: Proxy,
-    /// Each of its syncs takes long while this file is there.
-    pub(super) slow_syncs: PathBuf,
-    log: PathBuf,
-    pub(super) disk: Disk,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Leader {
+    pub(super) index: usize,
+    pub(super) term: u64,
 }
 
 impl Deployment {
     /// Starts a cluster. The inner error is the reason why this machine can't do that.
-    pub(super) async fn start(setup: &Setup, count: usize, mutant: Option<&str>) -> anyhow::Result<Result<Self, String>> {
+    pub(super) async fn start(setup: &Setup, count: u8, mutant: Option<&str>) -> anyhow::Result<Result<Self, String>> {
         let shim = Shim::compile(&setup.scratch).await?;
-        let mut made = Vec::new();
-        for number in 1..=count {
-            let name = format!("node-{number}");
-            let disk = match Disk::mounted(&setup.scratch, &name, DISK_MIB)? {
-                Ok(disk) => disk,
+        let mut machines = Vec::new();
+        for number in 1..=count + 1 {
+            match Node::new(setup, &shim, number, mutant)? {
+                Ok(node) => machines.push(node),
                 Err(why) => return Ok(Err(why)),
-            };
-            let (mut launch, slow_syncs) = shim.launch(setup, &name)?;
-            launch.data_dir = disk.path.join("data");
-            launch.environment.extend([("KVSTORE_FREE_SPACE_FLOOR_MB", "16".into()), ("KVSTORE_CHANGES_KEPT_MB", LOG_KEPT_MB.into())]);
-            launch.environment.extend(mutant.map(|mutant| ("KVSTORE_MUTANT", mutant.into())));
-            let links = Proxy::start(launch.port())?;
-            made.push((launch, links, slow_syncs, disk, setup.scratch.join(format!("{name}.log"))));
+            }
         }
-        let urls: Vec<_> = made.iter().map(|(_, links, ..)| format!("http://127.0.0.1:{}", links.port())).collect();
-        let mut nodes = Vec::new();
-        for (mut launch, links, slow_syncs, disk, log) in made {
-            launch.environment.insert("REPLICA_NODES", urls.join(",").into());
-            let server = Server::start(&launch).await?;
-            nodes.push(Node { client: server.client.clone(), launch, server: Some(server), links, slow_syncs, log, disk });
-        }
-        Ok(Ok(Self { nodes }))
+        let mut deployment = Self { machines, peaks: Peaks::default(), outages: BTreeMap::new(), has_cold_values: false };
+        deployment.start_nodes(&deployment.all()).await?;
+        deployment.until_all_serve().await?;
+        Ok(Ok(deployment))
     }
 
-    /// One client per node. Clients do not go through the proxies.
+    /// The number of members, and the index of the spare machine.
+    pub(super) fn count(&self) -> usize {
+        self.machines.len() - 1
+    }
+
+    pub(super) fn all(&self) -> Vec<usize> {
+        (0..self.count()).collect()
+    }
+
+    pub(super) fn all_but(&self, spared: &[usize]) -> Vec<usize> {
+        (0..self.count()).filter(|index| !spared.contains(index)).collect()
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = &Node> {
+        self.machines.iter().take(self.count())
+    }
+
+    /// One client per member.
     pub(super) fn clients(&self) -> Vec<Client> {
-        self.nodes.iter().map(|node| node.client.clone()).collect()
+        self.members().map(|node| node.client.clone()).collect()
     }
 
-    /// The node that leads; the first one where none says so.
-    pub(super) async fn leader(&self) -> usize {
-        for (at, node) in self.nodes.iter().enumerate() {
-            let Ok(health) = node.client.health().await else { continue };
-            if health.document.pointer("/cluster/role").is_some_and(|role| role == "leader") {
-                return at;
-            }
-        }
-        0
+    pub(super) fn node(&self, index: usize) -> anyhow::Result<&Node> {
+        self.machines.get(index).context("no such node")
     }
 
-    pub(super) fn node(&mut self, index: usize) -> anyhow::Result<&mut Node> {
-        self.nodes.get_mut(index).context("no such node")
+    pub(super) fn node_mut(&mut self, index: usize) -> anyhow::Result<&mut Node> {
+        self.machines.get_mut(index).context("no such node")
     }
 
-    /// Stops the nodes gracefully (SIGTERM).
-    pub(super) async fn stop(mut self, faults: &mut Vec<String>) -> anyhow::Result<()> {
-        for node in &mut self.nodes {
-            let status = node.server.take().context("a node that does not run")?.stop().await?;
-            if !status.success() {
-                faults.push(format!("a node ended with {status} on SIGTERM"));
-            }
+    /// Starts a node with the present addresses of the members. The list has three or five, so the spare one leaves out the first.
+    pub(super) async fn start_node(&mut self, index: usize) -> anyhow::Result<()> {
+        let urls: Vec<_> = self.machines.iter().skip(usize::from(index == self.count())).take(self.count()).map(Node::url).collect();
+        self.node_mut(index)?.start(&urls.join(",")).await
+    }
+
+    pub(super) async fn start_nodes(&mut self, indexes: &[usize]) -> anyhow::Result<()> {
+        for index in indexes {
+            self.start_node(*index).await?;
         }
         Ok(())
     }
-}
 
-impl Node {
-    pub(super) fn running(&self) -> anyhow::Result<&Server> {
-        self.server.as_ref().context("the node does not run")
-    }
-
-    /// Sends a signal. A node that lost its disk may have ended by itself.
-    pub(super) fn signal(&self, signal: Signal) {
-        if let Some(server) = &self.server {
-            server.process.signal(signal).ok();
+    /// Kills nodes at the same moment.
+    pub(super) async fn kill_nodes(&mut self, indexes: &[usize]) -> anyhow::Result<()> {
+        self.measure()?;
+        for index in indexes {
+            self.node(*index)?.signal(kvstore_testkit::Signal::KILL);
         }
-    }
-
-    pub(super) async fn kill(&mut self) -> anyhow::Result<()> {
-        self.server.take().context("the node does not run")?.kill().await
-    }
-
-    pub(super) async fn start(&mut self) -> anyhow::Result<()> {
-        self.server = Some(Server::start(&self.launch).await?);
+        for index in indexes {
+            self.node_mut(*index)?.kill().await?;
+        }
         Ok(())
     }
 
-    /// Whether the node applied an entry that the leader had decided on another state.
-    pub(super) fn has_misplaced_an_entry(&self) -> anyhow::Result<bool> {
-        Ok(std::fs::read_to_string(&self.log)?.contains("was decided on another state"))
+    /// Fails where a node exceeds a limit.
+    pub(super) fn measure(&mut self) -> anyhow::Result<()> {
+        self.machines.iter().try_for_each(|node| self.peaks.measure(node))
+    }
+
+    pub(super) async fn leader(&self) -> anyhow::Result<Leader> {
+        self.leader_among(&self.all()).await
+    }
+
+    /// Waits until one of these nodes says that it leads, and none of them knows a later term.
+    pub(super) async fn leader_among(&self, indexes: &[usize]) -> anyhow::Result<Leader> {
+        eventually("a leader", async || {
+            let mut views = Vec::new();
+            for &index in indexes {
+                let Ok(health) = self.node(index)?.probe.health().await else { continue };
+                let term = health.document.pointer("/cluster/term").and_then(|term| term.as_u64());
+                views.push((term, health.document.pointer("/cluster/role").is_some_and(|role| role == "leader"), index));
+            }
+            match views.iter().max() {
+                Some(&(Some(term), true, index)) => Ok(Leader { index, term }),
+                _ => anyhow::bail!("term, leads, index: {views:?}"),
+            }
+        })
+        .await
+    }
+
+    pub(super) async fn until_serving(&self, index: usize) -> anyhow::Result<()> {
+        eventually("the node serves reads", async || self.node(index)?.check_serving().await).await
+    }
+
+    pub(super) async fn until_all_serve(&self) -> anyhow::Result<()> {
+        for index in self.all() {
+            self.until_serving(index).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a value outside of the journal, through one of these nodes after the other until it is acknowledged.
+    pub(super) async fn put(&self, through: &[usize], key: &str, value: &Bytes) -> anyhow::Result<()> {
+        let mut nodes = through.iter().cycle();
+        eventually(&format!("a write of {} bytes to {key}", value.len()), async || {
+            let node = self.node(*nodes.next().context("no nodes")?)?;
+            request::put(&node.probe, key, value.clone()).await.with_context(|| node.name.clone())
+        })
+        .await
+    }
+
+    /// Waits until each of these nodes takes a write, and notes how long the fault kept them from it.
+    pub(super) async fn writes_go_on(&mut self, at: &[usize], fault: Fault, since: Instant) -> anyhow::Result<()> {
+        for index in at {
+            self.put(&[*index], "probe", &Bytes::from_static(b"on")).await.context("writes do not go on")?;
+        }
+        self.outages.entry(fault).or_default().push(since.elapsed());
+        Ok(())
+    }
+
+    /// Stops the members gracefully (SIGTERM).
+    pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
+        for index in self.all() {
+            self.node_mut(index)?.stop().await?;
+        }
+        Ok(())
     }
 }

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use kvstore_testkit::Signal;
 
 use super::deployment::Deployment;
+use super::pace::Pace;
 use crate::histories::random;
 use crate::journal::longest_gap;
 use crate::observe;
@@ -25,31 +25,26 @@ pub(super) enum End {
 }
 
 /// Ends the leader so many times, and starts it again.
-pub(super) async fn run(deployment: &mut Deployment, times: u32, end: End) -> anyhow::Result<Report> {
-    let (mut rounds, mut gaps) = (Rounds::default(), Vec::new());
+pub(super) async fn run(deployment: &mut Deployment, times: u32, end: End, pace: Pace) -> anyhow::Result<Report> {
+    let (mut rounds, mut gaps) = (Rounds::with_shape(pace.load()), Vec::new());
     let clients = deployment.clients();
     observe::clear(clients.first().context("no nodes")?).await?;
     for failover in 1..=times {
         let load = rounds.load(&clients);
         Rounds::until_all_kinds(&load, random(LOAD_MS)).await?;
-        let leader = deployment.leader().await;
-        let node = deployment.node(leader)?;
+        let leader = deployment.leader().await?.index;
+        let node = deployment.node_mut(leader)?;
         let (before, ended_at) = (load.shared.counts.copy(), Instant::now());
         match end {
-            End::Killed => {
-                node.signal(Signal::KILL);
-                node.kill().await?;
-            }
-            End::Stopped => {
-                let status = node.server.take().context("the node does not run")?.stop().await?;
-                anyhow::ensure!(status.success(), "the leader ended with {status} on SIGTERM");
-            }
+            End::Killed => node.kill().await?,
+            End::Stopped => node.stop().await?,
         }
         Rounds::until_all_kinds_since(&load, &before, ALL_KINDS_MAX).await?;
         tokio::time::sleep(random(LOAD_MS)).await;
         let ops = rounds.drained(load).await?;
         gaps.push(longest_gap(&ops, ended_at));
-        deployment.node(leader)?.start().await?;
+        deployment.start_node(leader).await?;
+        deployment.until_all_serve().await?;
         let reader = clients.get(failover as usize % clients.len().max(1)).context("no nodes")?;
         rounds.check(reader, failover, &ops).await?;
         rounds.check_repeats(reader, failover).await?;

@@ -1,13 +1,18 @@
 //! Mutants: servers with one deliberate fault each, in a build with the feature `mutants`. The rounds of faults must catch every one of them, so
 //! that a run without a finding says something.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::Args;
+use clap::builder::PossibleValuesParser;
 
-use super::finding;
+use super::deployment::Deployment;
+use super::fault::Fault::{self, *};
+use super::pace::Pace;
+use super::plan;
+use super::rounds::Run;
 use crate::setup::Setup;
-use crate::summary::{Report, say};
+use crate::summary::{Report, not_run, say};
 
 /// Options of `cluster-mutants`.
 #[derive(Debug, Args)]
@@ -15,37 +20,78 @@ pub(crate) struct Options {
     /// After so many rounds a mutant counts as not caught.
     #[arg(long, default_value_t = 60)]
     rounds: u32,
+    /// Run these mutants only; with commas between.
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(MUTANTS.map(|mutant| mutant.name)))]
+    mutants: Vec<String>,
+    /// The seed of each mutant's plan.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Requests a second of all clients together, at most.
+    #[arg(long, default_value_t = 2_000)]
+    rate: u32,
 }
 
-/// What is wrong with each of them is said where `crates/embedded/src/mutant.rs` is asked for it.
-const MUTANTS: [&str; 9] = [
-    "acknowledges-before-sync",
-    "appends-within-a-heartbeat",
-    "errors-mean-not-applied",
-    "leader-misses-a-change",
-    "leads-before-it-caught-up",
-    "leads-on-after-a-restart",
-    "purges-what-is-in-no-table",
-    "reads-without-a-barrier",
-    "resumes-without-its-vote",
+struct Mutant {
+    /// What is wrong with it is said where `crates/embedded/src/mutant.rs` is asked for this name.
+    name: &'static str,
+    /// The faults under which it shows.
+    faults: &'static [Fault],
+    /// A part of the finding, so that a run that fails for another reason does not count. Empty where it shows in many ways.
+    symptom: &'static str,
+}
+
+const fn mutant(name: &'static str, faults: &'static [Fault], symptom: &'static str) -> Mutant {
+    Mutant { name, faults, symptom }
+}
+
+const MUTANTS: [Mutant; 20] = [
+    mutant("acknowledges-before-sync", &[PowerCut], ""),
+    mutant("appends-within-a-heartbeat", &[LinksSlow], ""),
+    mutant("errors-mean-not-applied", &[LeaderKilled, LinksCut], ""),
+    mutant("leader-misses-a-change", &[LinksCut], ""),
+    mutant("leads-before-it-caught-up", &[LeaderKilled, AllKilled, LeadMoved], ""),
+    mutant("leads-on-after-a-restart", &[AllKilled], ""),
+    mutant("purges-what-is-in-no-table", &[KilledAfterPurge], ""),
+    mutant("reads-without-a-barrier", &[LeaderIsolated, NodePaused], ""),
+    mutant("resumes-without-its-vote", &[AllKilled, MajorityKilled], ""),
+    mutant("listeners-sleep-through-a-copy", &[ListenerLeftBehind], "without a 410"),
+    mutant("starts-with-a-hole", &[TablesPutBack], "starts with a hole"),
+    mutant("takes-back-a-reverted-log", &[DirectoryPutBack], "serves though its log went back"),
+    mutant("recovers-without-a-skip", &[MajorityLost], "a revision is given twice"),
+    mutant("recover-cannot-be-repeated", &[MajorityLost], "can't be repeated"),
+    mutant("leads-without-room", &[LeaderDiskFull], "keeps the lead"),
+    mutant("purges-during-a-copy", &[SlowCopy], "deleted the log after the first"),
+    mutant("waits-for-a-full-follower", &[FollowerStaysFull], "kept for a full follower"),
+    mutant("ignores-new-addresses", &[NewAddress], "a member at a new address"),
+    mutant("sends-unverified-copies", &[TableByteFlipped], "got the leader's damage"),
+    mutant("gathers-unsynced-entries", &[LeaderSyncStalled], "MiB of memory"),
 ];
 
 pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<Report> {
     let (mut missed, mut caught) = (Vec::new(), Vec::new());
-    for mutant in MUTANTS {
+    let is_wanted = |mutant: &&Mutant| options.mutants.is_empty() || options.mutants.iter().any(|name| name == mutant.name);
+    for Mutant { name, faults, symptom } in MUTANTS.iter().filter(is_wanted) {
         let began = Instant::now();
-        let scratch = setup.scratch.join(mutant);
-        std::fs::create_dir(&scratch)?;
-        let setup = Setup { binary: setup.binary.clone(), scratch };
-        match finding(&setup, options.rounds, mutant).await? {
+        let setup = Setup { binary: setup.binary.clone(), scratch: setup.scratch.join(name) };
+        std::fs::create_dir(&setup.scratch)?;
+        let deployment = match Deployment::start(&setup, 3, Some(name)).await? {
+            Ok(deployment) => deployment,
+            Err(why) => return not_run(why),
+        };
+        let run = Run::new(deployment, Pace(options.rate), setup.scratch.clone()).await?;
+        let Report::Broken(findings) = run.play(plan::steps(options.seed, faults), options.rounds).await else {
+            missed.push(format!("{name} was not caught in {} rounds", options.rounds));
+            continue;
+        };
+        let seconds = began.elapsed().as_secs();
+        match findings.iter().find(|finding| finding.contains(symptom)) {
             Some(finding) => {
-                let after = Duration::from_secs(began.elapsed().as_secs());
-                say(&format!("{mutant}: caught after {after:?}: {finding}"));
-                caught.push(format!("{mutant} after {after:?}"));
+                say(&format!("{name}: caught after {seconds} s: {finding}"));
+                caught.push(format!("{name} after {seconds} s"));
+                std::fs::remove_dir_all(&setup.scratch).ok();
             }
-            None => missed.push(format!("{mutant} was not caught in {} rounds", options.rounds)),
+            None => missed.push(format!("{name} failed, but not by {symptom:?}: {findings:?}")),
         }
-        std::fs::remove_dir_all(&setup.scratch).ok();
     }
     Ok(Report::of(missed, format!("caught: {}", caught.join(", "))))
 }

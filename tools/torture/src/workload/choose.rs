@@ -22,11 +22,10 @@ pub(crate) struct Choice {
 /// Chooses the requests of one task.
 pub(crate) struct Chooser {
     random: SmallRng,
+    keys: u32,
     /// The last revisions in responses to this task.
     revisions: HashMap<String, u64>,
 }
-
-const KEYS: u32 = 400;
 
 /// The prefix of all keys of the load. Other keys are never read or changed.
 pub(crate) const PREFIX: &str = "torture/";
@@ -41,8 +40,8 @@ const SHORT_LIFE: Duration = Duration::from_secs(1);
 const LONG_LIFE: Duration = Duration::from_secs(3_600);
 
 impl Chooser {
-    pub(crate) fn new() -> Chooser {
-        Chooser { random: SmallRng::from_os_rng(), revisions: HashMap::new() }
+    pub(crate) fn new(keys: u32) -> Chooser {
+        Chooser { random: SmallRng::from_os_rng(), keys, revisions: HashMap::new() }
     }
 
     pub(crate) fn choose(&mut self) -> Choice {
@@ -115,6 +114,6 @@ impl Chooser {
     }
 
     fn key(&mut self) -> String {
-        format!("{PREFIX}{:04}", self.random.random_range(0..KEYS))
+        format!("{PREFIX}{:04}", self.random.random_range(0..self.keys))
     }
 }

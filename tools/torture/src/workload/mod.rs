@@ -21,7 +21,7 @@ pub(crate) use choose::PREFIX;
 pub(crate) use counts::{Counts, Kind};
 
 /// The number of concurrent tasks.
-const TASKS: usize = 16;
+pub(crate) const TASKS: u32 = 16;
 
 /// The time-out for requests in flight when a load is stopped. It exceeds the client's own time-outs and retries.
 const DRAIN_MAX: Duration = Duration::from_secs(120);
@@ -29,10 +29,25 @@ const DRAIN_MAX: Duration = Duration::from_secs(120);
 /// Back-off after a transient error, so that a failing server is not flooded.
 const AFTER_ERROR: Duration = Duration::from_millis(20);
 
+/// The size of a load.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Shape {
+    pub(crate) keys: u32,
+    /// The longest pause of a task between two requests.
+    pub(crate) pause_max: Duration,
+}
+
+impl Default for Shape {
+    fn default() -> Self {
+        Self { keys: 400, pause_max: Duration::ZERO }
+    }
+}
+
 /// The state that the tasks share.
 pub(crate) struct Shared {
     /// One client per node of the store. Each request goes to a random node.
     clients: Vec<Client>,
+    shape: Shape,
     ended: AtomicBool,
     pub(crate) journal: Arc<Journal>,
     pub(crate) counts: Counts,
@@ -50,9 +65,10 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts the tasks.
-    pub(crate) fn start(clients: &[Client], journal: &Arc<Journal>) -> Load {
+    pub(crate) fn start(clients: &[Client], journal: &Arc<Journal>, shape: Shape) -> Load {
         let shared = Arc::new(Shared {
             clients: clients.to_vec(),
+            shape,
             ended: AtomicBool::new(false),
             journal: Arc::clone(journal),
             counts: Counts::default(),
@@ -89,8 +105,11 @@ impl Shared {
 }
 
 async fn write_until_the_end(shared: &Shared) {
-    let mut chooser = Chooser::new();
+    let mut chooser = Chooser::new(shared.shape.keys);
     while !shared.ended.load(Ordering::Relaxed) {
+        if !shared.shape.pause_max.is_zero() {
+            tokio::time::sleep(shared.shape.pause_max.mul_f64(rand::random())).await;
+        }
         let Ok(client) = shared.client() else {
             return;
         };

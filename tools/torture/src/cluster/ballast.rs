@@ -1,0 +1,103 @@
+//! Data outside of the journal: ballast, which fills the log and compresses to nothing in tables, and cold values, which stay in tables
+//! and give a copy its size.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use rand::rngs::SmallRng;
+use rand::{RngCore as _, SeedableRng as _};
+
+use super::deployment::Deployment;
+use super::patience::eventually;
+use crate::workload::request;
+
+const BALLAST_MIB: usize = 4;
+/// Several files of the log: a slow node may be far behind.
+const FILL_MIB_MAX: usize = 320;
+/// More than a slow follower may hold.
+const HELD_MIB_MAX: usize = 200;
+const COLD_VALUES: u64 = 32;
+const COLD_VALUE_BYTES: usize = 256 << 10;
+
+/// The pause between two values while a node gets round to deleting a file.
+const TRICKLE: Duration = Duration::from_millis(900);
+
+/// Writes so much ballast through these nodes, within the limits of all.
+pub(super) async fn write(deployment: &mut Deployment, through: &[usize], mib: usize) -> anyhow::Result<()> {
+    let value = Bytes::from(vec![b'b'; BALLAST_MIB << 20]);
+    for _ in 0..mib.div_ceil(BALLAST_MIB) {
+        deployment.put(through, "ballast", &value).await?;
+        deployment.measure()?;
+    }
+    Ok(())
+}
+
+/// Writes ballast until each of `nodes` has begun another file of its log. Returns the files that were the newest before.
+pub(super) async fn fill_log_file(deployment: &mut Deployment, through: &[usize], nodes: &[usize]) -> anyhow::Result<Vec<PathBuf>> {
+    let mut newest = Vec::new();
+    for index in nodes {
+        deployment.until_serving(*index).await?;
+        let files = deployment.node(*index)?.files.clone();
+        newest.push((files.log_files().pop().context("no log")?, files));
+    }
+    for _ in 0..FILL_MIB_MAX / BALLAST_MIB {
+        if newest.iter().all(|(file, files)| files.log_files().last() != Some(file)) {
+            return Ok(newest.into_iter().map(|(file, _)| file).collect());
+        }
+        write(deployment, through, BALLAST_MIB).await?;
+    }
+    anyhow::bail!("a log has no new file after {FILL_MIB_MAX} MiB: {newest:?}")
+}
+
+/// Writes ballast through these nodes until each has deleted all the log that it has now.
+pub(super) async fn outrun_log(deployment: &mut Deployment, nodes: &[usize]) -> anyhow::Result<()> {
+    let filled = fill_log_file(deployment, nodes, nodes).await?;
+    for _ in 0..HELD_MIB_MAX / BALLAST_MIB {
+        tokio::time::sleep(TRICKLE).await;
+        if !filled.iter().any(|file| file.exists()) {
+            return Ok(());
+        }
+        write(deployment, nodes, BALLAST_MIB).await?;
+    }
+    anyhow::bail!("one of {filled:?} is still there, {HELD_MIB_MAX} MiB after its end")
+}
+
+/// Writes the cold values and moves them out of the log, once.
+pub(super) async fn ensure_cold_values(deployment: &mut Deployment) -> anyhow::Result<()> {
+    if !deployment.has_cold_values {
+        let all = deployment.all();
+        for number in 0..COLD_VALUES {
+            deployment.put(&all, &cold_key(number), &cold_value(number)).await?;
+        }
+        outrun_log(deployment, &all).await?;
+        deployment.has_cold_values = true;
+    }
+    Ok(())
+}
+
+/// Fails unless a node that serves has all cold values, undamaged.
+pub(super) async fn check_cold_values(deployment: &Deployment, index: usize) -> anyhow::Result<()> {
+    let node = deployment.node(index)?;
+    for number in 0..COLD_VALUES {
+        let read = eventually("a sound copy of the cold values", async || request::get(&node.probe, &cold_key(number)).await).await?;
+        anyhow::ensure!(read == Some(cold_value(number)), "{} has another {} than was written", node.name, cold_key(number));
+    }
+    Ok(())
+}
+
+/// The text that a cold value begins with.
+pub(super) fn cold_marker(pick: usize) -> String {
+    format!("cold value {:02} begins", pick as u64 % COLD_VALUES)
+}
+
+fn cold_key(number: u64) -> String {
+    format!("cold/{number:02}")
+}
+
+fn cold_value(number: u64) -> Bytes {
+    let mut noise = vec![0; COLD_VALUE_BYTES];
+    SmallRng::seed_from_u64(number).fill_bytes(&mut noise);
+    [cold_marker(number as usize).as_bytes(), &noise].concat().into()
+}

@@ -1,0 +1,152 @@
+//! Faults around copies of the data (Raft snapshots), which a node gets where the log does not reach back to it.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use kvstore_testkit::{Direction, Flow, Signal};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::net::TcpStream;
+
+use crate::cluster::ballast;
+use crate::cluster::deployment::Deployment;
+use crate::cluster::operator::{self, Change};
+use crate::cluster::patience::{PATIENCE, eventually};
+use crate::cluster::plan::Draw;
+
+/// Delays of each 16 KiB: the cold values then take seconds, or most of a minute.
+const SLOW_LINK: Duration = Duration::from_millis(8);
+const CRAWLING_LINK: Duration = Duration::from_millis(70);
+
+/// A leader looks after its log more often than this.
+const HOUSEKEEPING: Duration = Duration::from_secs(2);
+
+/// More than a paused node's sockets take in: it must learn what follows by the copy alone.
+const BUFFERED_MIB: usize = 12;
+
+/// How far behind its beginning a cold value is damaged.
+const DAMAGE_OFFSET: u64 = 1_000;
+
+pub(super) async fn leave_behind(deployment: &mut Deployment, node: usize) -> anyhow::Result<()> {
+    deployment.kill_nodes(&[node]).await?;
+    ballast::outrun_log(deployment, &deployment.all_but(&[node])).await?;
+    deployment.start_node(node).await
+}
+
+/// The stream's prefix has one change that only the copy brings, and one after it. The stream may end, but not skip the first.
+pub(super) async fn leave_listener_behind(deployment: &mut Deployment, node: usize) -> anyhow::Result<()> {
+    let (prefix, others) = (format!("quiet-{:08x}-", rand::random::<u32>()), deployment.all_but(&[node]));
+    let (first, second, value) = (format!("{prefix}first"), format!("{prefix}second"), Bytes::from_static(b"changed"));
+    let port = deployment.node(node)?.launch.port();
+    let mut events = eventually("an event stream", async || open_stream(port, &prefix).await).await?;
+    deployment.node(node)?.signal(Signal::STOP);
+    ballast::write(deployment, &others, BUFFERED_MIB).await?;
+    deployment.put(&others, &first, &value).await?;
+    ballast::outrun_log(deployment, &others).await?;
+    deployment.node(node)?.signal(Signal::CONT);
+    deployment.until_serving(node).await?;
+    deployment.put(&others, &second, &value).await?;
+    let read = async {
+        while let Ok(Some(line)) = events.next_line().await {
+            if line.contains(&first) {
+                break;
+            }
+            anyhow::ensure!(!line.contains(&second), "an event stream skipped a change without a 410");
+        }
+        Ok(())
+    };
+    tokio::time::timeout(PATIENCE, read).await.context("an event stream skipped all changes without a 410")?
+}
+
+pub(super) async fn kill_during_copy(deployment: &mut Deployment, draw: &Draw) -> anyhow::Result<()> {
+    let Transfer { sender, receiver, change, mut command } = Transfer::begin(deployment, draw, SLOW_LINK).await?;
+    tokio::time::sleep(draw.length).await;
+    let victim = if draw.coin { sender } else { receiver };
+    deployment.kill_nodes(&[victim]).await?;
+    deployment.node(receiver)?.links.heal();
+    deployment.start_node(victim).await?;
+    let _may_fail = command.join_next().await;
+    change.complete(deployment, sender).await?;
+    ballast::check_cold_values(deployment, receiver).await
+}
+
+pub(super) async fn write_during_copy(deployment: &mut Deployment, draw: &Draw) -> anyhow::Result<()> {
+    let Transfer { sender, receiver, change, mut command } = Transfer::begin(deployment, draw, CRAWLING_LINK).await?;
+    let before = deployment.leader().await?;
+    // The sender keeps its log, so a third node shows when it would have deleted it.
+    ballast::outrun_log(deployment, &deployment.all_but(&[sender, receiver, before.index])).await?;
+    tokio::time::sleep(HOUSEKEEPING).await;
+    deployment.node(receiver)?.links.heal();
+    let _may_fail = command.join_next().await;
+    change.complete(deployment, sender).await?;
+    deployment.until_serving(receiver).await?;
+    let copies = deployment.node(receiver)?.files.copies_installed()?;
+    // A new leader knows nothing of the copy that the last one sent.
+    anyhow::ensure!(
+        copies == 1 || deployment.leader().await? != before,
+        "one leader sent {copies} copies: it deleted the log after the first"
+    );
+    Ok(())
+}
+
+/// The receiver is one more node: three members do not survive a damaged and a lost one.
+pub(super) async fn copy_from_damaged_leader(deployment: &mut Deployment, draw: &Draw) -> anyhow::Result<()> {
+    ballast::ensure_cold_values(deployment).await?;
+    let spare = deployment.count();
+    deployment.start_node(spare).await?;
+    let leader = deployment.leader().await?.index;
+    let (damaged, sound) = (operator::id_of(deployment, leader).await?, draw.node_but(leader, spare));
+    // As late as possible: a compaction may find the damage before the copy does. It may also move the value while it is searched for.
+    let (files, marker) = (&deployment.node(leader)?.files, ballast::cold_marker(draw.pick));
+    eventually("a cold value in the leader's tables", async || files.flip_in_tables(&marker, DAMAGE_OFFSET).await).await?;
+    Change::Add { url: deployment.node(spare)?.url() }.complete(deployment, sound).await?;
+    ballast::check_cold_values(deployment, spare).await.context("a new node got the leader's damage")?;
+    operator::replace(deployment, leader, damaged).await?;
+    operator::remove_spare(deployment, sound).await
+}
+
+/// A `cluster replace` whose copy is under way.
+struct Transfer {
+    sender: usize,
+    receiver: usize,
+    change: Change,
+    command: tokio::task::JoinSet<anyhow::Result<()>>,
+}
+
+impl Transfer {
+    async fn begin(deployment: &mut Deployment, draw: &Draw, delay: Duration) -> anyhow::Result<Self> {
+        ballast::ensure_cold_values(deployment).await?;
+        let sender = deployment.leader().await?.index;
+        let receiver = draw.node_but(sender, deployment.count());
+        let lost = operator::id_of(deployment, receiver).await?;
+        let change = operator::lose_disk(deployment, receiver, lost).await?;
+        let (node, mut command) = (deployment.node(receiver)?, tokio::task::JoinSet::new());
+        node.links.set(Direction::ToServer, Flow::Delay(delay));
+        eventually("a copy begins", async || {
+            let ended = command.try_join_next();
+            if command.is_empty() {
+                command.spawn(operator::run(change.command(deployment.node(sender)?)));
+            }
+            anyhow::ensure!(!node.files.copies().is_empty(), "the command: {ended:?}");
+            Ok(())
+        })
+        .await?;
+        Ok(Self { sender, receiver, change, command })
+    }
+}
+
+/// Opens an event stream, and reads up to the end of its first event.
+async fn open_stream(port: u16, prefix: &str) -> anyhow::Result<Lines<BufReader<TcpStream>>> {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+    // HTTP/1.0, so that the body has no chunks and ends with the connection.
+    let request = format!("GET /kv-store/v1/changes/?prefix={prefix} HTTP/1.0\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut lines = BufReader::new(stream).lines();
+    let has_cursor = async {
+        while !lines.next_line().await?.context("the stream ended")?.starts_with("id:") {}
+        anyhow::Ok(())
+    };
+    tokio::time::timeout(PATIENCE, has_cursor).await??;
+    Ok(lines)
+}

@@ -1,0 +1,96 @@
+//! Crashes and restarts: nodes are killed, stopped, or lose their power, and start again with their data.
+
+use std::time::Duration;
+
+use kvstore_testkit::Signal;
+use tokio::time::Instant;
+
+use super::transient::SLOW_SYNC;
+use crate::cluster::ballast;
+use crate::cluster::deployment::Deployment;
+use crate::cluster::node::Syncs;
+use crate::cluster::plan::Draw;
+
+/// A process that was stopped has no sync under way any more after so long.
+const STILL: Duration = Duration::from_millis(100);
+
+/// A node falls behind by some groups of writes in so long.
+const BEHIND: Duration = Duration::from_millis(600);
+
+/// A node that has not deleted a full file of its log after so long waits for a flush.
+const PURGE_WAIT: Duration = Duration::from_secs(3);
+
+/// Longer than the shortest election time-out.
+const VERY_SLOW_SYNC: Duration = Duration::from_millis(400);
+
+pub(super) async fn kill(deployment: &mut Deployment, nodes: &[usize], draw: &Draw) -> anyhow::Result<()> {
+    deployment.kill_nodes(nodes).await?;
+    tokio::time::sleep(draw.length / 2).await;
+    deployment.start_nodes(nodes).await
+}
+
+pub(super) async fn kill_minority(deployment: &mut Deployment, nodes: &[usize], draw: &Draw) -> anyhow::Result<()> {
+    deployment.kill_nodes(nodes).await?;
+    deployment.writes_go_on(&deployment.all_but(nodes), draw.fault, Instant::now()).await?;
+    deployment.start_nodes(nodes).await
+}
+
+pub(super) async fn kill_all(deployment: &mut Deployment, slow: usize, draw: &Draw) -> anyhow::Result<()> {
+    let syncs = slow_down(deployment, slow).await?;
+    kill(deployment, &deployment.all(), draw).await?;
+    syncs.heal();
+    Ok(())
+}
+
+pub(super) async fn fail_over_with_slow_disk(deployment: &mut Deployment, leader: usize, slow: usize, draw: &Draw) -> anyhow::Result<()> {
+    deployment.node(slow)?.syncs.delay(VERY_SLOW_SYNC)?;
+    tokio::time::sleep(BEHIND).await;
+    kill_minority(deployment, &[leader], draw).await?;
+    deployment.node(slow)?.syncs.heal();
+    Ok(())
+}
+
+pub(super) async fn restart(deployment: &mut Deployment, node: usize) -> anyhow::Result<()> {
+    deployment.node_mut(node)?.stop().await?;
+    deployment.start_node(node).await
+}
+
+/// The entries of the deleted file must be in tables by then.
+pub(super) async fn kill_after_purge(deployment: &mut Deployment, node: usize) -> anyhow::Result<()> {
+    let all = deployment.all();
+    let filled = ballast::fill_log_file(deployment, &all, &[node]).await?;
+    let deadline = Instant::now() + PURGE_WAIT;
+    while filled.iter().any(|file| file.exists()) && Instant::now() < deadline {
+        tokio::time::sleep(STILL).await;
+    }
+    deployment.kill_nodes(&all).await?;
+    deployment.start_nodes(&all).await
+}
+
+/// A machine without power answers nothing, so the processes stand still before their disks are shut down.
+pub(super) async fn cut_power(deployment: &mut Deployment, nodes: &[usize], slow: usize) -> anyhow::Result<()> {
+    let syncs = slow_down(deployment, slow).await?;
+    for node in nodes {
+        deployment.node(*node)?.signal(Signal::STOP);
+    }
+    tokio::time::sleep(STILL).await;
+    for node in nodes {
+        deployment.node(*node)?.disk.cut_power()?;
+    }
+    for node in nodes {
+        let node = deployment.node_mut(*node)?;
+        node.kill().await?;
+        node.disk.unmount()?;
+        node.disk.mount()?;
+    }
+    syncs.heal();
+    deployment.start_nodes(nodes).await
+}
+
+/// Has the log of a node fall behind those of the others, until its syncs are healed.
+async fn slow_down(deployment: &Deployment, node: usize) -> anyhow::Result<Syncs> {
+    let syncs = deployment.node(node)?.syncs.clone();
+    syncs.delay(SLOW_SYNC)?;
+    tokio::time::sleep(BEHIND).await;
+    Ok(syncs)
+}

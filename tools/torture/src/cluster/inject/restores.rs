@@ -1,0 +1,138 @@
+//! Disks that go back in time, and a majority that is lost for good. Raft can't mend these; the cluster must notice them.
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use kvstore_client::PutOptions;
+use kvstore_types::Key;
+
+use crate::cluster::deployment::Deployment;
+use crate::cluster::patience::eventually;
+use crate::cluster::{ballast, operator};
+
+/// The key of the writes that these faults lose.
+const LOST: &str = "lost";
+
+/// What health says of a node that the leader has refused.
+const REFUSED: &str = "went back";
+
+pub(super) async fn put_back_directory(deployment: &mut Deployment, index: usize) -> anyhow::Result<()> {
+    let id = operator::id_of(deployment, index).await?;
+    take_images(deployment, &[index]).await?;
+    let witness = deployment.leader().await?;
+    // The leader has the node's acknowledgement of a write once the node has applied a later one.
+    for _ in 0..2 {
+        write(deployment, index).await?;
+    }
+    deployment.kill_nodes(&[index]).await?;
+    // What the node forgets must not be the deciding copy of an entry.
+    for other in deployment.all_but(&[index]) {
+        deployment.until_serving(other).await?;
+    }
+    put_back(deployment, &[index]).await?;
+    let node = deployment.node(index)?;
+    let serves = eventually("a node whose log went back says so in its health", async || {
+        let health = node.probe.health().await?.document.to_string();
+        if health.contains(REFUSED) {
+            return Ok(node.check_serving().await.is_ok());
+        }
+        node.check_serving().await.map(|()| true).context(health)
+    });
+    // Only the leader that had the acknowledgement can know.
+    let is_excused = !serves.await? || witness.index == index || deployment.leader().await? != witness;
+    anyhow::ensure!(is_excused, "{} serves though its log went back", node.name);
+    operator::replace(deployment, index, id).await
+}
+
+pub(super) async fn put_back_tables(deployment: &mut Deployment, index: usize) -> anyhow::Result<()> {
+    let id = operator::id_of(deployment, index).await?;
+    take_images(deployment, &[index]).await?;
+    write(deployment, index).await?;
+    ballast::outrun_log(deployment, &deployment.all()).await?;
+    deployment.kill_nodes(&[index]).await?;
+    let node = deployment.node(index)?;
+    node.files.take_tables_of(&node.image).await?;
+    node.image.remove()?;
+    let started = deployment.start_node(index).await;
+    let refusal = started.err().context("a node starts with a hole between its tables and its log")?;
+    anyhow::ensure!(format!("{refusal:#}").contains("exit status: 4"), "a hole is not reported as damage: {refusal:#}");
+    operator::replace(deployment, index, id).await
+}
+
+/// The others elect a leader without a write that `survivor` has. It must then give that write up in the open, and agree with them.
+pub(super) async fn put_back_majority(deployment: &mut Deployment, survivor: usize) -> anyhow::Result<()> {
+    let (id, others) = (operator::id_of(deployment, survivor).await?, deployment.all_but(&[survivor]));
+    take_images(deployment, &others).await?;
+    // The node must know that the entry is committed, also after a crash: a later entry records that.
+    for _ in 0..2 {
+        write(deployment, survivor).await?;
+    }
+    deployment.node_mut(survivor)?.stop().await?;
+    deployment.kill_nodes(&others).await?;
+    put_back(deployment, &others).await?;
+    deployment.put(&others, LOST, &Bytes::from_static(b"without the survivor")).await?;
+    deployment.start_node(survivor).await?;
+    let aside = deployment.node(survivor)?.files.set_aside().join(format!("node-{id}"));
+    eventually("a node that knew more than its cluster sets its data aside, and joins empty", async || {
+        anyhow::ensure!(aside.join("CURRENT").exists(), "there is no data in {}", aside.display());
+        deployment.node(survivor)?.check_serving().await
+    })
+    .await?;
+    Ok(std::fs::remove_dir_all(aside)?)
+}
+
+pub(super) async fn recover(deployment: &mut Deployment, survivor: usize) -> anyhow::Result<()> {
+    let others = deployment.all_but(&[survivor]);
+    deployment.until_serving(survivor).await?;
+    deployment.kill_nodes(&[survivor]).await?;
+    let lost = write(deployment, *others.first().context("no other node")?).await?;
+    for other in &others {
+        deployment.node_mut(*other)?.wipe().await?;
+    }
+    let node = deployment.node(survivor)?;
+    let command = || {
+        let mut command = node.launch.command();
+        command.envs(&node.launch.environment).args(["cluster", "recover", "--node-url", &node.url(), "--data-dir"]).arg(&node.files.0);
+        operator::run(command)
+    };
+    // The last step of the command writes a file of this name.
+    let obstacle = node.files.0.join("IDENTITY.new");
+    std::fs::create_dir(&obstacle)?;
+    anyhow::ensure!(command().await.is_err(), "`cluster recover` succeeds though it can't write its identity");
+    std::fs::remove_dir(&obstacle)?;
+    command().await.context("a `cluster recover` that failed can't be repeated")?;
+    std::fs::remove_dir_all(node.files.set_aside())?;
+    deployment.start_node(survivor).await?;
+    let next = write(deployment, survivor).await?;
+    anyhow::ensure!(next > lost, "a revision is given twice: {lost} was acknowledged before `cluster recover`, and {next} after it");
+    deployment.start_nodes(&others).await?;
+    deployment.until_all_serve().await?;
+    operator::until_sound(deployment, survivor).await
+}
+
+/// Copies the directories of nodes that have all that was acknowledged, while they are down.
+async fn take_images(deployment: &mut Deployment, nodes: &[usize]) -> anyhow::Result<()> {
+    deployment.until_all_serve().await?;
+    deployment.kill_nodes(nodes).await?;
+    for index in nodes {
+        let node = deployment.node(*index)?;
+        node.files.copy_to(&node.image).await?;
+    }
+    deployment.start_nodes(nodes).await?;
+    deployment.until_all_serve().await
+}
+
+async fn put_back(deployment: &mut Deployment, nodes: &[usize]) -> anyhow::Result<()> {
+    for index in nodes {
+        let node = deployment.node(*index)?;
+        node.image.copy_to(&node.files).await?;
+        node.image.remove()?;
+    }
+    deployment.start_nodes(nodes).await
+}
+
+/// Writes through a node, which has applied the write when it answers. Returns the revision.
+async fn write(deployment: &Deployment, through: usize) -> anyhow::Result<u64> {
+    let (node, key) = (deployment.node(through)?, Key::new(LOST)?);
+    let put = async || Ok(node.probe.put(&key, Bytes::from_static(b"written"), &PutOptions::default()).await?.entry.revision.0);
+    eventually("a write", put).await
+}

@@ -1,0 +1,122 @@
+//! The operator: types `kvstore cluster` commands as docs/cluster.md has them, and repeats one that a fault has interrupted.
+
+use std::process::Stdio;
+
+use anyhow::Context as _;
+use kvstore_client::ClusterMember;
+use tokio::process::Command;
+
+use super::deployment::Deployment;
+use super::node::Node;
+use super::patience::{PATIENCE, eventually};
+
+/// A change of the members.
+#[derive(Debug, Clone)]
+pub(super) enum Change {
+    /// An empty node, or a member at a new address.
+    Add {
+        url: String,
+    },
+    Replace {
+        lost: String,
+        url: String,
+    },
+    Remove {
+        id: String,
+    },
+}
+
+/// `kvstore cluster` with these arguments, for the server of a node.
+pub(super) fn command(at: &Node, arguments: &[&str]) -> Command {
+    let mut command = at.launch.command();
+    command.arg("cluster").args(arguments).env("KVSTORE_URL", at.launch.url());
+    command
+}
+
+/// Fails with the output of a command, unless it exits with 0.
+pub(super) async fn run(mut command: Command) -> anyhow::Result<()> {
+    let words: Vec<_> = command.as_std().get_args().map(|word| word.to_string_lossy().into_owned()).collect();
+    let output = tokio::time::timeout(PATIENCE * 2, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    let output = output.with_context(|| format!("`{}` does not end", words.join(" ")))??;
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim().replace('\n', " | ");
+    anyhow::ensure!(output.status.success(), "`{}` ended with {}: {said}", words.join(" "), output.status);
+    Ok(())
+}
+
+/// Fails unless a node finds all members sound and caught up.
+pub(super) async fn check_status(at: &Node) -> anyhow::Result<()> {
+    run(command(at, &["status", "--check"])).await.with_context(|| at.name.clone())
+}
+
+/// The id of the member at a node's address.
+pub(super) async fn id_of(deployment: &Deployment, index: usize) -> anyhow::Result<String> {
+    let node = deployment.node(index)?;
+    eventually("the id of a member", async || {
+        let members = node.probe.members().await?;
+        members.into_iter().find(|member| member.url == node.url()).map(|member| member.id).context("it is not listed")
+    })
+    .await
+}
+
+/// Gives a member an empty disk and starts it. Returns the change that takes it in again.
+pub(super) async fn lose_disk(deployment: &mut Deployment, index: usize, lost: String) -> anyhow::Result<Change> {
+    deployment.node_mut(index)?.wipe().await?;
+    deployment.start_node(index).await?;
+    Ok(Change::Replace { lost, url: deployment.node(index)?.url() })
+}
+
+/// Empties a member and replaces it by itself: the cure for a node that was refused or damaged.
+pub(super) async fn replace(deployment: &mut Deployment, index: usize, lost: String) -> anyhow::Result<()> {
+    let change = lose_disk(deployment, index, lost).await?;
+    change.complete(deployment, (index + 1) % deployment.count()).await?;
+    deployment.until_serving(index).await
+}
+
+/// Removes the spare machine from the members, and empties it.
+pub(super) async fn remove_spare(deployment: &mut Deployment, at: usize) -> anyhow::Result<()> {
+    let spare = deployment.count();
+    Change::Remove { id: id_of(deployment, spare).await? }.complete(deployment, at).await?;
+    // The majority of the larger cluster may need the node until the change has ended.
+    until_sound(deployment, at).await?;
+    deployment.node_mut(spare)?.wipe().await
+}
+
+pub(super) async fn until_sound(deployment: &Deployment, at: usize) -> anyhow::Result<()> {
+    eventually("all members are sound", async || check_status(deployment.node(at)?).await).await
+}
+
+impl Change {
+    pub(super) fn command(&self, at: &Node) -> Command {
+        match self {
+            Self::Add { url } => command(at, &["add", url]),
+            Self::Replace { lost, url } => command(at, &["replace", lost, url]),
+            Self::Remove { id } => command(at, &["remove", id]),
+        }
+    }
+
+    /// Types the command at a member until its status shows the change.
+    pub(super) async fn complete(&self, deployment: &Deployment, at: usize) -> anyhow::Result<()> {
+        let node = deployment.node(at)?;
+        eventually(&format!("{self:?}"), async || {
+            node.check_serving().await?;
+            if !self.is_done(&node.probe.members().await?) {
+                run(self.command(node)).await?;
+                node.check_serving().await?;
+            }
+            let members = node.probe.members().await?;
+            anyhow::ensure!(self.is_done(&members), "the command succeeded, and the members are {members:?}");
+            Ok(())
+        })
+        .await
+    }
+
+    fn is_done(&self, members: &[ClusterMember]) -> bool {
+        let votes = |url: &str| members.iter().any(|member| member.url == url && member.role != "learner");
+        let is_gone = |id: &str| members.iter().all(|member| member.id != id);
+        match self {
+            Self::Add { url } => votes(url),
+            Self::Replace { lost, url } => is_gone(lost) && votes(url),
+            Self::Remove { id } => is_gone(id),
+        }
+    }
+}

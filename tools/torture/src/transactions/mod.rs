@@ -1,0 +1,151 @@
+//! Histories over several keys: clients read a snapshot of all keys (a page, or a read of many), and commit a batch on the condition that
+//! a part of it still holds. `serializable` judges the record.
+
+mod serializable;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use kvstore_client::{Client, ClientError, EncodedItems, Entry, PageQuery, WriteOutcome};
+use kvstore_types::Key;
+use parking_lot::Mutex;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use tokio::task::JoinSet;
+
+use self::serializable::{History, Outcome, Snapshot, Transaction, Version};
+
+/// The number of concurrent clients.
+pub(crate) const TASKS: u32 = 4;
+const KEYS: usize = 6;
+
+/// The time-out of a request, after which its outcome is unknown.
+const ANSWER_MAX: Duration = Duration::from_secs(8);
+const AFTER_ERROR: Duration = Duration::from_millis(20);
+
+/// A running recording. Its tasks are aborted when it is dropped.
+pub(crate) struct Transactions {
+    shared: Arc<Shared>,
+    tasks: JoinSet<()>,
+}
+
+struct Shared {
+    clients: Vec<Client>,
+    prefix: String,
+    keys: Vec<Key>,
+    pause_max: Duration,
+    ended: AtomicBool,
+    /// Logical time: the order of invocations and responses.
+    time: AtomicU64,
+    history: Mutex<History>,
+}
+
+/// The size of one history, or the sum of many.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct TransactionCounts {
+    pub(crate) snapshots: usize,
+    pub(crate) commits: usize,
+}
+
+impl Transactions {
+    /// Starts clients on keys that no other history uses. Each request goes to a random node.
+    pub(crate) fn start(clients: &[Client], pause_max: Duration) -> anyhow::Result<Self> {
+        let prefix = format!("transactions-{:016x}/", rand::random::<u64>());
+        let keys = (0..KEYS).map(|key| Key::new(&format!("{prefix}{key}"))).collect::<Result<_, _>>()?;
+        let (ended, time, history) = Default::default();
+        let shared = Arc::new(Shared { clients: clients.to_vec(), prefix, keys, pause_max, ended, time, history });
+        let mut tasks = JoinSet::new();
+        for _ in 0..TASKS {
+            let shared = Arc::clone(&shared);
+            tasks.spawn(async move { shared.transact_until_the_end().await });
+        }
+        Ok(Self { shared, tasks })
+    }
+
+    pub(crate) fn counts(&self) -> TransactionCounts {
+        let history = self.shared.history.lock();
+        let commits = history.transactions.iter().filter(|transaction| matches!(transaction.outcome, Outcome::Committed { .. })).count();
+        TransactionCounts { snapshots: history.snapshots.len(), commits }
+    }
+
+    /// Stops the clients, and appends the anomalies of the history to `faults`.
+    pub(crate) async fn judge(mut self, faults: &mut Vec<String>) -> TransactionCounts {
+        self.shared.ended.store(true, Ordering::Relaxed);
+        while self.tasks.join_next().await.is_some() {}
+        faults.extend(self.shared.history.lock().anomalies().iter().map(|anomaly| format!("{}: {anomaly}", self.shared.prefix)));
+        self.counts()
+    }
+}
+
+impl Shared {
+    async fn transact_until_the_end(&self) {
+        while !self.ended.load(Ordering::Relaxed) {
+            let invoked = self.now();
+            let Ok(Ok(versions)) = tokio::time::timeout(ANSWER_MAX, self.read()).await else {
+                tokio::time::sleep(AFTER_ERROR).await;
+                continue;
+            };
+            let snapshot = Snapshot { invoked, returned: self.now(), versions };
+            self.history.lock().snapshots.push(snapshot.clone());
+            // The pause lets other clients invalidate the snapshot.
+            tokio::time::sleep(self.pause_max.mul_f64(rand::random())).await;
+            self.commit(&snapshot).await;
+        }
+    }
+
+    async fn read(&self) -> anyhow::Result<Vec<Version>> {
+        let client = self.client()?;
+        let entries: Vec<Entry> = if rand::random() {
+            client.read_many(&self.keys).await?.into_iter().flatten().collect()
+        } else {
+            let mut pages = client.pages(&PageQuery { prefix: Some(self.prefix.clone()), reverse: rand::random(), ..PageQuery::default() });
+            let page = pages.next_page().await?.unwrap_or_default();
+            anyhow::ensure!(pages.next_page().await?.is_none(), "two pages are two snapshots");
+            page
+        };
+        let version = |entry: &Entry| {
+            let writer = entry.value.as_deref().and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
+            Version { revision: entry.revision.0, writer }
+        };
+        Ok(self.keys.iter().map(|key| entries.iter().find(|entry| entry.key == *key).map(version).unwrap_or_default()).collect())
+    }
+
+    /// Writes one key blindly and one on a condition, and checks a third.
+    async fn commit(&self, snapshot: &Snapshot) {
+        let mut seen: Vec<(usize, u64)> = snapshot.versions.iter().map(|version| version.revision).enumerate().collect();
+        seen.shuffle(&mut rand::rng());
+        let (Some(&[(blind, _), written, checked]), Ok(client)) = (seen.first_chunk(), self.client()) else { return };
+        let id = {
+            let transactions = &mut self.history.lock().transactions;
+            let (writes, conditions) = (vec![blind, written.0], vec![written, checked]);
+            transactions.push(Transaction { invoked: self.now(), writes, conditions, outcome: Outcome::Unknown });
+            transactions.len() - 1
+        };
+        let condition = |revision| if revision == 0 { "\"if_none_match\":\"*\"".to_owned() } else { format!("\"if_match\":{revision}") };
+        let mut items = EncodedItems::default();
+        for (key, members) in [
+            (blind, format!("\"value\":\"{id}\"")),
+            (written.0, format!("\"value\":\"{id}\",{}", condition(written.1))),
+            (checked.0, format!("\"check\":true,{}", condition(checked.1))),
+        ] {
+            items.push(format!("{{\"key\":\"{}{key}\",{members}}}", self.prefix).as_bytes());
+        }
+        let outcome = match tokio::time::timeout(ANSWER_MAX, client.batch_encoded(&items, None)).await {
+            Ok(Ok(answer)) => Outcome::Committed { revision: answer.revision.unwrap_or_default().0, returned: self.now() },
+            Ok(Err(error)) if ClientError::outcome(&error) == WriteOutcome::NotApplied => Outcome::Aborted,
+            Ok(Err(_)) | Err(_) => Outcome::Unknown,
+        };
+        if let Some(transaction) = self.history.lock().transactions.get_mut(id) {
+            transaction.outcome = outcome;
+        }
+    }
+
+    fn client(&self) -> anyhow::Result<&Client> {
+        self.clients.choose(&mut rand::rng()).context("no nodes")
+    }
+
+    fn now(&self) -> u64 {
+        self.time.fetch_add(1, Ordering::SeqCst)
+    }
+}
