@@ -30,8 +30,7 @@ up() {
 
 # start_haproxy PORT NODE_1 NODE_2 NODE_3: the same settings as for nodes over PostgreSQL, and one node more.
 start_haproxy() {
-    { cat "$here/../haproxy/haproxy.cfg"; echo '    server node-3 "${NODE_3}"'; } >"$work/haproxy.cfg"
-    FRONT=127.0.0.1:$1 NODE_1=127.0.0.1:$2 NODE_2=127.0.0.1:$3 NODE_3=127.0.0.1:$4 spawn haproxy haproxy -db -f "$work/haproxy.cfg"
+    FRONT=127.0.0.1:$1 NODE_1=127.0.0.1:$2 NODE_2=127.0.0.1:$3 NODE_3=127.0.0.1:$4 spawn haproxy haproxy -db -f "$here/../haproxy/haproxy.cfg"
     wait_for "HAProxy and a node behind it" 60 answers "http://127.0.0.1:$1/readyz"
 }
 

@@ -29,7 +29,8 @@ groups:
           description: "The writes may have been applied or not. The log names the cause."
 
       - alert: KvstoreRefusesRequests
-        expr: increase(kvstore_requests_total{status=~"503|507"}[5m]) > 0
+        # Probes are left out: a node answers them with 503 before each planned stop.
+        expr: increase(kvstore_requests_total{status=~"503|507", operation!~"readyz|health|leads|metrics"}[5m]) > 0
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $labels.operation }} with {{ $labels.status }}"
           description: "507: the disk has no room. 503: too much is under way, or what keeps the data can't be reached."
@@ -62,6 +63,22 @@ groups:
           summary: "{{ $labels.instance }} has no recent backup"
           description: "Its log says why: look for `a scheduled backup failed`."
 
+      - alert: KvstoreBackupsEnded
+        # The series of a node end with it, and the alert above with them. This one lasts for a week.
+        expr: max by (job) (max_over_time(kvstore_backup_interval_seconds[7d])) unless on (job) kvstore_backup_interval_seconds
+        for: 15m
+        annotations:
+          summary: "No node of {{ $labels.job }} makes backups any more"
+          description: "Start the node that made them. In a cluster, give --backup-dir to all nodes."
+
+      - alert: KvstoreCertificateEnds
+        # For certificates that live for less than a month, take a fifth of their life. An expired one ends the scrapes, so the last value counts.
+        expr: last_over_time(kvstore_tls_certificate_expiry_timestamp_seconds[1d]) - time() < 7 * 24 * 3600
+        for: 15m
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} ends within a week, or has ended"
+          description: "Replace its files: clients and other nodes refuse an expired certificate."
+
       - alert: KvstoreClockWrong
         expr: abs(kvstore_clock_ahead_seconds) > 60
         for: 5m
@@ -82,3 +99,57 @@ groups:
         annotations:
           summary: "The cache of {{ $labels.instance }} held another entry than the database"
           description: "Serve without REDIS_URL, and report it with the log."
+
+  # One job for each cluster, with all its nodes as targets.
+  - name: kvstore-cluster
+    rules:
+      - alert: KvstoreNoLeader
+        expr: kvstore_cluster_has_leader == 0
+        for: 30s
+        annotations:
+          summary: "{{ $labels.instance }} has no leader"
+          description: "Bring a majority of the nodes back. Until then it serves ?consistency=stale alone, and not through a proxy that asks /readyz."
+
+      - alert: KvstoreNoNodeToSpare
+        # Longer than a restart. A cluster that begins with one node has none either.
+        expr: max by (job) (kvstore_cluster_nodes_to_spare) < 1
+        for: 5m
+        annotations:
+          summary: "The next failure of a node stops the writes of {{ $labels.job }}"
+          description: "`kvstore cluster status` names the node that is missing, and why."
+
+      - alert: KvstoreNodeUnreachable
+        # By the leader's view, so that one lost node is one alert.
+        expr: kvstore_cluster_node_reachable == 0 and on (job, instance) kvstore_cluster_is_leader == 1
+        for: 2m
+        annotations:
+          summary: "The leader {{ $labels.instance }} does not reach {{ $labels.node }}"
+          description: "Look at that node, its address, its certificate and the firewall."
+
+      - alert: KvstoreNodeBehind
+        expr: kvstore_cluster_lag_entries > 5000 and on (job, instance) kvstore_cluster_is_leader == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.node }} is {{ $value }} entries behind"
+          description: "It gets a copy of the data, or its disk is full or slow: see `kvstore cluster status`."
+
+      - alert: KvstoreLeaderChanges
+        # A rolling restart of five nodes may move the lead five times.
+        expr: max by (job) (increase(kvstore_cluster_leader_changes_total[15m])) > 6
+        annotations:
+          summary: "The leader of {{ $labels.job }} changes again and again"
+          description: "Look for a slow disk, lost packets, or a node without enough processor time."
+
+      - alert: KvstoreSlowSync
+        expr: kvstore_cluster_sync_delay_seconds > 0.1
+        for: 2m
+        annotations:
+          summary: "A sync of the log takes {{ $value | humanizeDuration }} at {{ $labels.instance }}"
+          description: "Writes and elections wait for it once another node is gone. Look at its disk."
+
+      - alert: KvstoreEvenVoters
+        expr: max by (job) (kvstore_cluster_voters) % 2 == 0
+        for: 1h
+        annotations:
+          summary: "{{ $labels.job }} has an even number of voting nodes, and is no safer than with one less"
+          description: "Remove the node that was replaced (`kvstore cluster remove`), or add one."

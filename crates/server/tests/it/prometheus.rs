@@ -14,7 +14,7 @@ use crate::running::{Server, eventually, expect_exit, run, text};
 /// Names that break a rule of Prometheus and are kept for those who use them. A right one stands beside each.
 const KEPT: &[&str] = &["kvstore_engine_stall_microseconds_total"];
 
-fn examples() -> PathBuf {
+pub(crate) fn examples() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples")
 }
 
@@ -27,7 +27,7 @@ fn watching(servers: &[&Server]) -> Prometheus {
     Prometheus::start(&configuration, &examples().join("prometheus/alerts.yml")).expect("Prometheus starts")
 }
 
-fn json(text: &str) -> Value {
+pub(crate) fn json(text: &str) -> Value {
     serde_json::from_str(text).map_err(|error| format!("{error}: {text}")).expect("JSON")
 }
 
@@ -44,9 +44,21 @@ fn all<'a>(document: &'a Value, name: &str, found: &mut Vec<&'a str>) {
 }
 
 /// The series that an expression names.
-fn series(expression: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn series(expression: &str) -> impl Iterator<Item = &str> {
     let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| *word == "up" || word.starts_with("process_") || word.starts_with("kvstore_"))
+}
+
+/// Whether a series is left to the test of such a cluster.
+pub(crate) fn is_of_a_cluster_with_tls(series: &str) -> bool {
+    series.starts_with("kvstore_cluster_") || series.starts_with("kvstore_tls_")
+}
+
+#[test]
+fn alerts_fire_and_stay_silent_as_their_test_file_says() {
+    let mut promtool = std::process::Command::new("promtool");
+    promtool.args(["test", "rules"]).arg(examples().join("prometheus/alerts.test.yml"));
+    expect_exit(&run(promtool, b""), 0);
 }
 
 #[test]
@@ -85,7 +97,8 @@ fn alerts_and_dashboard_name_series_that_servers_have() {
         let answer = json(&prometheus.query(expression).expect("an answer"));
         assert_eq!(answer["status"], "success", "{expression}: {answer}");
     }
-    for name in expressions.iter().flat_map(|expression| series(expression)).collect::<BTreeSet<_>>() {
+    let names: BTreeSet<_> = expressions.iter().flat_map(|expression| series(expression)).collect();
+    for name in names.into_iter().filter(|name| !is_of_a_cluster_with_tls(name)) {
         eventually(name, || {
             let found = json(&prometheus.query(name).expect("an answer"));
             found["data"]["result"].as_array().is_some_and(|found| !found.is_empty())

@@ -1,0 +1,177 @@
+# promtool test rules alerts.test.yml
+# A check without exp_alerts says that the alert is silent.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+
+tests:
+  - name: a planned stop is silent, a refused write is not
+    interval: 1m
+    input_series:
+      - series: 'kvstore_requests_total{job="kvstore", instance="n1", operation="readyz", status="503"}'
+        values: 0+5x10
+      - series: 'kvstore_requests_total{job="kvstore", instance="n1", operation="metrics", status="503"}'
+        values: 0+1x10
+      - series: 'kvstore_requests_total{job="kvstore", instance="n1", operation="put_value", status="503"}'
+        values: 0x5 1x4
+    alert_rule_test:
+      - { eval_time: 4m, alertname: KvstoreRefusesRequests }
+      - eval_time: 7m
+        alertname: KvstoreRefusesRequests
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1, operation: put_value, status: "503" }
+            exp_annotations:
+              summary: "n1 refuses put_value with 503"
+              description: "507: the disk has no room. 503: too much is under way, or what keeps the data can't be reached."
+
+  - name: the only node that makes backups is gone
+    interval: 1m
+    input_series:
+      - series: 'kvstore_backup_interval_seconds{job="kvstore", instance="n1"}'
+        values: 86400x10 stale
+    alert_rule_test:
+      - { eval_time: 20m, alertname: KvstoreBackupsEnded }
+      - eval_time: 30m
+        alertname: KvstoreBackupsEnded
+        exp_alerts:
+          - exp_labels: { job: kvstore }
+            exp_annotations:
+              summary: "No node of kvstore makes backups any more"
+              description: "Start the node that made them. In a cluster, give --backup-dir to all nodes."
+
+  - name: one of two nodes that make backups is gone
+    interval: 1m
+    input_series:
+      - series: 'kvstore_backup_interval_seconds{job="kvstore", instance="n1"}'
+        values: 86400x10 stale
+      - series: 'kvstore_backup_interval_seconds{job="kvstore", instance="n2"}'
+        values: 86400x30
+    alert_rule_test:
+      - { eval_time: 30m, alertname: KvstoreBackupsEnded }
+
+  - name: a certificate has expired and ended the scrapes; another one was renewed
+    interval: 1m
+    input_series:
+      - series: 'kvstore_tls_certificate_expiry_timestamp_seconds{job="kvstore", instance="n1"}'
+        values: 600x10 stale
+      - series: 'kvstore_tls_certificate_expiry_timestamp_seconds{job="kvstore", instance="n2"}'
+        values: 86400x20 7776000x20
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: KvstoreCertificateEnds
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1 }
+            exp_annotations:
+              summary: "The certificate of n1 ends within a week, or has ended"
+              description: "Replace its files: clients and other nodes refuse an expired certificate."
+
+  - name: an election is silent, a lost majority is not
+    interval: 1m
+    input_series:
+      - series: 'kvstore_cluster_has_leader{job="kvstore", instance="n1"}'
+        values: 1 0 1 1 0 0 0
+    alert_rule_test:
+      - { eval_time: 1m, alertname: KvstoreNoLeader }
+      - eval_time: 5m
+        alertname: KvstoreNoLeader
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1 }
+            exp_annotations:
+              summary: "n1 has no leader"
+              description: "Bring a majority of the nodes back. Until then it serves ?consistency=stale alone, and not through a proxy that asks /readyz."
+
+  - name: a restart is silent, a lost node is one alert
+    interval: 1m
+    input_series:
+      - series: 'kvstore_cluster_is_leader{job="kvstore", instance="n1"}'
+        values: 1x15
+      - series: 'kvstore_cluster_is_leader{job="kvstore", instance="n2"}'
+        values: 0x15
+      - series: 'kvstore_cluster_nodes_to_spare{job="kvstore", instance="n1"}'
+        values: 1 0 0 1 0x11
+      - series: 'kvstore_cluster_nodes_to_spare{job="kvstore", instance="n2"}'
+        values: 1 0 0 1 0x11
+      - series: 'kvstore_cluster_node_reachable{job="kvstore", instance="n1", node="n3"}'
+        values: 1 0 0 1 0x11
+      - series: 'kvstore_cluster_node_reachable{job="kvstore", instance="n2", node="n3"}'
+        values: 1 0 0 1 0x11
+    alert_rule_test:
+      - { eval_time: 2m, alertname: KvstoreNoNodeToSpare }
+      - { eval_time: 2m, alertname: KvstoreNodeUnreachable }
+      - eval_time: 10m
+        alertname: KvstoreNoNodeToSpare
+        exp_alerts:
+          - exp_labels: { job: kvstore }
+            exp_annotations:
+              summary: "The next failure of a node stops the writes of kvstore"
+              description: "`kvstore cluster status` names the node that is missing, and why."
+      - eval_time: 10m
+        alertname: KvstoreNodeUnreachable
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1, node: n3 }
+            exp_annotations:
+              summary: "The leader n1 does not reach n3"
+              description: "Look at that node, its address, its certificate and the firewall."
+
+  - name: a node stays behind
+    interval: 1m
+    input_series:
+      - series: 'kvstore_cluster_is_leader{job="kvstore", instance="n1"}'
+        values: 1x15
+      - series: 'kvstore_cluster_lag_entries{job="kvstore", instance="n1", node="n2"}'
+        values: 60x15
+      - series: 'kvstore_cluster_lag_entries{job="kvstore", instance="n1", node="n3"}'
+        values: 0+2000x15
+    alert_rule_test:
+      - { eval_time: 5m, alertname: KvstoreNodeBehind }
+      - eval_time: 10m
+        alertname: KvstoreNodeBehind
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1, node: n3 }
+            exp_annotations:
+              summary: "n3 is 20000 entries behind"
+              description: "It gets a copy of the data, or its disk is full or slow: see `kvstore cluster status`."
+
+  - name: a rolling restart is silent, a restless lead is not
+    interval: 1m
+    input_series:
+      - series: 'kvstore_cluster_leader_changes_total{job="kvstore", instance="n1"}'
+        values: 1x5 2 3 4 5 6x20 7+1x15
+    alert_rule_test:
+      - { eval_time: 15m, alertname: KvstoreLeaderChanges }
+      - eval_time: 45m
+        alertname: KvstoreLeaderChanges
+        exp_alerts:
+          - exp_labels: { job: kvstore }
+            exp_annotations:
+              summary: "The leader of kvstore changes again and again"
+              description: "Look for a slow disk, lost packets, or a node without enough processor time."
+
+  - name: one slow sync is silent, a slow disk is not
+    interval: 1m
+    input_series:
+      - series: 'kvstore_cluster_sync_delay_seconds{job="kvstore", instance="n1"}'
+        values: 0.002 0.4 0.002 0.4x5
+    alert_rule_test:
+      - { eval_time: 1m, alertname: KvstoreSlowSync }
+      - eval_time: 6m
+        alertname: KvstoreSlowSync
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1 }
+            exp_annotations:
+              summary: "A sync of the log takes 400ms at n1"
+              description: "Writes and elections wait for it once another node is gone. Look at its disk."
+
+  - name: a node was added in place of a replacement
+    interval: 1m
+    input_series:
+      - series: 'kvstore_cluster_voters{job="kvstore", instance="n1"}'
+        values: 3x70 4x70
+    alert_rule_test:
+      - { eval_time: 70m, alertname: KvstoreEvenVoters }
+      - eval_time: 135m
+        alertname: KvstoreEvenVoters
+        exp_alerts:
+          - exp_labels: { job: kvstore }
+            exp_annotations:
+              summary: "kvstore has an even number of voting nodes, and is no safer than with one less"
+              description: "Remove the node that was replaced (`kvstore cluster remove`), or add one."
