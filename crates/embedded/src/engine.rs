@@ -115,6 +115,12 @@ pub trait Engine: Send + Sync + 'static {
     /// A read failed, or would block, or the budget is used up.
     fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError>;
 
+    /// Shows the small values that the entry cache has, up to the first key that needs [`Self::get`], and counts them. `None` where `show`
+    /// wants no more.
+    fn show_cached(&self, _keys: &[&str], _now: Timestamp, _show: &mut kvstore_storage::ShowValue<'_>) -> Option<usize> {
+        Some(0)
+    }
+
     /// Loads what `apply` would otherwise read for this batch.
     fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError>;
 

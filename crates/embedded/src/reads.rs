@@ -85,6 +85,27 @@ impl<E: Engine> Reads<E> {
         }
     }
 
+    /// `now` is asked again after each wait: an entry may be renewed, or expire, meanwhile.
+    pub(crate) async fn read_each(
+        &self,
+        mut keys: &[&str],
+        now: impl Fn() -> Timestamp,
+        show: &mut kvstore_storage::ShowValue<'_>,
+    ) -> Result<(), StoreError> {
+        while let Some(shown) = self.engine.show_cached(keys, now(), show) {
+            let Some([key, rest @ ..]) = keys.get(shown..) else { break };
+            let entry = match Key::new(key) {
+                Ok(key) => self.read(&key, Projection::Full, now()).await?,
+                Err(_) => None,
+            };
+            if !show(entry.and_then(|entry| entry.value).as_ref()) || rest.is_empty() {
+                break;
+            }
+            keys = rest;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn read_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
         let keys = keys.to_vec();
         self.read_from_disk(&self.scans, held_bytes, move |engine| engine.get_many(&keys, now)).await

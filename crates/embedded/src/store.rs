@@ -44,6 +44,14 @@ impl<E: Engine> Store for Embedded<E> {
         self.reads.read_many(keys, self.writer.time.now()).await
     }
 
+    async fn read_each(&self, keys: &[&str], _: Consistency, show: &mut kvstore_storage::ShowValue<'_>) -> Result<(), StoreError> {
+        self.reads.read_each(keys, || self.writer.time.now(), show).await
+    }
+
+    fn time(&self) -> Option<kvstore_types::Timestamp> {
+        Some(self.writer.time.now())
+    }
+
     async fn read_range(&self, scan: &RangeQuery, _: Consistency) -> Result<Held<Page>, StoreError> {
         self.reads.read_range(scan, self.writer.time.now()).await
     }

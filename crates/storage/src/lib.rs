@@ -37,5 +37,5 @@ pub use metrics::describe_metrics;
 pub use position::Position;
 pub use private_dir::{create_private_dir, shut_out_others};
 pub use refusal::{Reason, Refusal, RefusalClass};
-pub use store::{CacheStatus, Capabilities, NO_CHANGES, Status, Store};
+pub use store::{CacheStatus, Capabilities, NO_CHANGES, ShowValue, Status, Store};
 pub use store_state::StoreState;

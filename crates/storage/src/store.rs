@@ -3,9 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
-    Revision, WriteBatch,
+    Revision, Timestamp, WriteBatch,
 };
 
 use crate::{ClusterStatus, MembershipChange, StoreState, backup::checkpoint::Checkpoint, budget::Held, error::StoreError};
@@ -13,6 +14,9 @@ use crate::{ClusterStatus, MembershipChange, StoreState, backup::checkpoint::Che
 /// Where another system keeps the data, it tells of changes too.
 pub const NO_CHANGES: StoreError =
     StoreError::NotSupported("only the embedded store tells of changes; PostgreSQL has LISTEN and logical replication");
+
+/// Takes the value of a key, or its absence, and says whether it wants the next one.
+pub type ShowValue<'a> = dyn FnMut(Option<&Bytes>) -> bool + Send + 'a;
 
 /// A key-value store that keeps the [`contract`](crate::contract).
 ///
@@ -24,6 +28,32 @@ pub trait Store: Send + Sync + 'static {
 
     /// Reads many keys from one snapshot, in their order.
     async fn read_many(&self, keys: &[Key], consistency: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError>;
+
+    /// Reads keys in their order, each at a moment no earlier than the one before, and shows each value until `show` says `false`. It may
+    /// end early, after one key at least. A store with an entry cache copies nothing but what `show` does.
+    ///
+    /// # Errors
+    /// See [`StoreError`]. It is about the first key that was not shown.
+    async fn read_each(&self, keys: &[&str], consistency: Consistency, show: &mut ShowValue<'_>) -> Result<(), StoreError> {
+        let keys: Vec<Key> = keys.iter().map_while(|key| Key::new(key).ok()).collect();
+        let Some(first) = keys.first() else {
+            show(None);
+            return Ok(());
+        };
+        if keys.len() > 1
+            && let Ok(entries) = self.read_many(&keys, consistency).await
+        {
+            let _ = entries.value.iter().all(|entry| show(entry.as_ref().and_then(|entry| entry.value.as_ref())));
+        } else {
+            show(self.read(first, Projection::Full, consistency).await?.and_then(|entry| entry.value).as_ref());
+        }
+        Ok(())
+    }
+
+    /// Store time, which expiry follows, where this process keeps it.
+    fn time(&self) -> Option<Timestamp> {
+        None
+    }
 
     /// Reads one page.
     async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError>;

@@ -1,6 +1,6 @@
 //! `WriteBatch`: the one form in which every write travels. A put or a delete is a batch of one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use crate::{
     Edit, Expiry, Header, IdempotencyKey, Key, Patch, RequestHash, Revision, Timestamp, Ttl, Value, encoding::Writer,
@@ -152,7 +152,7 @@ impl RequestHash {
                     let (bytes, media_type) = (&value.bytes, &value.media_type);
                     head.push(if media_type.is_some() { 3 } else { 1 });
                     match &item.mutation {
-                        Mutation::Put { ttl, .. } => head.put_varint(ttl.map_or(0, |ttl| ttl.as_seconds())),
+                        Mutation::Put { ttl, .. } => head.put_varint(ttl.map_or(0, Ttl::code)),
                         _ => head.put_varint(u64::MAX),
                     }
                     if let Some(media_type) = media_type {
@@ -168,7 +168,7 @@ impl RequestHash {
                     head.push(4);
                     match expiry {
                         Expiry::Keep => head.put_varint(u64::MAX),
-                        Expiry::Set(ttl) => head.put_varint(ttl.map_or(0, Ttl::as_seconds)),
+                        Expiry::Set(ttl) => head.put_varint(ttl.map_or(0, Ttl::code)),
                     }
                     match edit {
                         Edit::Keep => head.push(0),
@@ -179,7 +179,7 @@ impl RequestHash {
                         Edit::IncrementFor { by, initial_ttl } => {
                             head.push(3);
                             head.extend_from_slice(&by.to_le_bytes());
-                            head.put_varint(initial_ttl.as_seconds());
+                            head.put_varint(initial_ttl.code());
                         }
                         Edit::Merge(patch) => {
                             head.push(2);
@@ -242,6 +242,23 @@ impl WriteBatch {
         Ok(Self::checked(items, idempotency))
     }
 
+    /// A batch of items that follow each other: of each key the last one counts.
+    ///
+    /// # Errors
+    /// There are no items, or too many keys.
+    pub fn last_of_each(mut items: Vec<Item>) -> Result<Self, BatchError> {
+        if items.len() > 1 {
+            let mut seen = HashSet::with_capacity(items.len());
+            let mut is_last: Vec<bool> = items.iter().rev().map(|item| seen.insert(&item.key)).collect();
+            items.retain(|_| is_last.pop().unwrap_or_default());
+        }
+        match items.len() {
+            0 => Err(BatchError::Empty),
+            1..=BATCH_ITEMS_MAX => Ok(Self::checked(items, None)),
+            items => Err(BatchError::TooLong { items }),
+        }
+    }
+
     /// A batch of one: no rule of a batch can be broken.
     #[must_use]
     pub fn one(item: Item, idempotency: Option<IdempotencyKey>) -> Self {
@@ -275,6 +292,16 @@ impl WriteBatch {
     #[must_use]
     pub fn only_deletes(&self) -> bool {
         !self.items.iter().any(|item| matches!(item.mutation, Mutation::Put { .. } | Mutation::Update { .. } | Mutation::Patch(_)))
+    }
+
+    /// Whether each time to live in it is a duration of whole seconds.
+    #[must_use]
+    pub fn has_whole_seconds(&self) -> bool {
+        self.items.iter().all(|item| match &item.mutation {
+            Mutation::Patch(Patch { edit: Edit::IncrementFor { initial_ttl, .. }, .. }) if !initial_ttl.is_whole_seconds() => false,
+            Mutation::Put { ttl, .. } | Mutation::Patch(Patch { expiry: Expiry::Set(ttl), .. }) => ttl.is_none_or(Ttl::is_whole_seconds),
+            _ => true,
+        })
     }
 
     /// The patches, each with its key.

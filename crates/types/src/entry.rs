@@ -55,7 +55,7 @@ impl Header {
         out.put_varint(self.revision.0);
         out.put_time(self.created_at);
         out.put_time(self.updated_at);
-        // An expiry at or before the epoch can't be stored, nor can it arise: expiry is a stamp plus at least a second.
+        // An expiry at or before the epoch can't be stored, nor can it arise: expiry is later than a stamp.
         out.put_time(self.expires_at.unwrap_or(Timestamp::ZERO));
         out.put_varint(self.value_len);
     }

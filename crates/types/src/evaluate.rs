@@ -75,7 +75,7 @@ pub fn evaluate<'a, E>(
     for (index, (item, stored)) in batch.items().iter().zip(current).enumerate() {
         let before = live(stored, stamp);
         let (value, expires_at) = match &item.mutation {
-            Mutation::Put { value, ttl } => (value.clone(), ttl.map(|ttl| stamp.plus_seconds(ttl.as_seconds()))),
+            Mutation::Put { value, ttl } => (value.clone(), ttl.map(|ttl| ttl.expires_at(stamp))),
             Mutation::Update { value } => (value.clone(), before.and_then(|header| header.expires_at)),
             Mutation::Patch(patch) => match patch.apply(before.map(|_| value(&item.key)).transpose()?) {
                 Ok(value) => {

@@ -71,7 +71,7 @@ impl IdempotencyRecord {
         let mut numbers = numbers_of(&self.memo, increments).into_iter();
         let (mut items, mut values) = (Vec::with_capacity(self.items.len()), Vec::new());
         for (index, (recorded, item)) in self.items.iter().zip(batch.items()).enumerate() {
-            let after = |ttl: Option<Ttl>| ttl.map(|ttl| self.stamp.plus_seconds(ttl.as_seconds()));
+            let after = |ttl: Option<Ttl>| ttl.map(|ttl| ttl.expires_at(self.stamp));
             let stored = match &item.mutation {
                 Mutation::Put { value, ttl } => Some((value.len(), after(*ttl))),
                 Mutation::Update { value } => Some((value.len(), recorded.kept_expiry)),

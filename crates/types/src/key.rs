@@ -91,6 +91,13 @@ impl Key {
     }
 }
 
+/// For look-ups by borrowed text.
+impl std::borrow::Borrow<str> for Key {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
 impl TryFrom<&str> for Key {
     type Error = KeyError;
 

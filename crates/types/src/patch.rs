@@ -102,7 +102,7 @@ impl Patch {
     }
 
     pub(crate) fn expires_at(&self, stamp: Timestamp, before: Option<&Header>) -> Option<Timestamp> {
-        let after = |ttl: Ttl| stamp.plus_seconds(ttl.as_seconds());
+        let after = |ttl: Ttl| ttl.expires_at(stamp);
         match (&self.edit, self.expiry, before) {
             (Edit::IncrementFor { initial_ttl, .. }, _, None) => Some(after(*initial_ttl)),
             (_, Expiry::Keep, _) => before.and_then(|header| header.expires_at),

@@ -45,7 +45,7 @@ impl<E: Replica> Answers for Member<E> {
     /// Raft's own messages never wait for memory: what holds it may be writes that wait for them.
     async fn room_for(&self, kind: u8, bytes: u64) -> Option<Reservation> {
         let deadline = Instant::now() + ROOM_WAIT_MAX;
-        while matches!(kind, WRITE | RESTORE) && Instant::now() < deadline {
+        while matches!(kind, WRITE | messages::TIMED_WRITE | RESTORE) && Instant::now() < deadline {
             if let Some(room) = self.budget.reserve(bytes) {
                 return Some(room);
             }
@@ -99,7 +99,7 @@ impl<E: Replica> Member<E> {
                 Ok(messages::encode_own_vote(&self.intake.install(vote, snapshot).await?))
             }
             READ_INDEX => Ok(encode_read_index(self.read_index().await)),
-            WRITE => {
+            WRITE | messages::TIMED_WRITE => {
                 let batch = Arc::new(decode_batch(body).map_err(garbled)?);
                 let answer = match self.own_writer() {
                     Some(writer) => from_writer(self.write_here(writer, batch).await),

@@ -55,7 +55,7 @@ pub(crate) fn encode_batch(batch: &WriteBatch) -> Bytes {
         match mutation {
             Mutation::Put { value, ttl } => {
                 out.push(0);
-                out.put_varint(ttl.map_or(0, Ttl::as_seconds));
+                out.put_varint(ttl.map_or(0, Ttl::code));
                 put_value(&mut out, value);
             }
             Mutation::Update { value } => {

@@ -30,7 +30,7 @@ use super::{
     leader::Leader,
     link::CallError,
     log_ends::LogEnds,
-    messages::{FAILED, RESTORE, WRITE},
+    messages::{FAILED, RESTORE, TIMED_WRITE, WRITE, version_of},
     peers::{Peers, Purpose},
     quorum_log::QuorumLog,
     readiness::Readiness,
@@ -101,7 +101,7 @@ impl<E: Replica> Member<E> {
     pub(crate) async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
         let request = Request {
             is_repeatable: batch.idempotency().is_some(),
-            kind: WRITE,
+            kind: if batch.has_whole_seconds() { WRITE } else { TIMED_WRITE },
             bytes: batch.weight() as u64,
             encode: &|| encode_batch(&batch),
             apply: &|writer| Box::pin(async { self.write_here(writer, Arc::clone(&batch)).await }),
@@ -185,6 +185,10 @@ impl<E: Replica> Member<E> {
                 Answer::NotLeading => {}
             }
             if Instant::now() >= deadline {
+                let leader = self.leader.borrow().clone();
+                if matches!(leader, Leader::There { id, .. } if self.peers.version(id) < version_of(request.kind)) {
+                    return Err(uncertain.unwrap_or(Reason::LeaderOutdated.into()));
+                }
                 return Err(uncertain.unwrap_or_else(|| self.refusal()));
             }
             tokio::select! {

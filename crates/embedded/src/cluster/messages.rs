@@ -52,6 +52,8 @@ messages! {
     CHANGE_MEMBERS 20 since 1
     LEAD           21 since 2
     HOLDS_ENTRY    22 since 2
+    // A write with a time to live in milliseconds, or with a deadline.
+    TIMED_WRITE    23 since 2
 }
 
 /// Whether a kind is one of Raft's own.

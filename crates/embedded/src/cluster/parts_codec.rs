@@ -91,7 +91,7 @@ pub(super) fn take_optional_header(body: &mut Body) -> Decoded<Option<Header>> {
 
 /// A time to live, or none.
 pub(super) fn take_ttl(body: &mut Body) -> Decoded<Option<Ttl>> {
-    let ttl = Some(body.number()?).filter(|ttl| *ttl > 0).map(Ttl::from_seconds).transpose();
+    let ttl = Some(body.number()?).filter(|ttl| *ttl > 0).map(Ttl::from_code).transpose();
     ttl.map_err(|_| DecodeError::OutOfRange)
 }
 
@@ -109,14 +109,14 @@ pub(super) fn put_patch(out: &mut Vec<u8>, Patch { edit, expiry, value_bytes_max
         Edit::IncrementFor { by, initial_ttl } => {
             out.push(3);
             out.extend_from_slice(&by.to_le_bytes());
-            out.put_varint(initial_ttl.as_seconds());
+            out.put_varint(initial_ttl.code());
         }
     }
     match expiry {
         Expiry::Keep => out.push(0),
         Expiry::Set(ttl) => {
             out.push(1);
-            out.put_varint(ttl.map_or(0, Ttl::as_seconds));
+            out.put_varint(ttl.map_or(0, Ttl::code));
         }
     }
     out.put_varint(*value_bytes_max as u64);

@@ -209,6 +209,20 @@ impl<E: Replica> Store for ClusterStore<E> {
         self.member.reads.read_many(keys, now).await
     }
 
+    async fn read_each(
+        &self,
+        keys: &[&str],
+        consistency: Consistency,
+        show: &mut kvstore_storage::ShowValue<'_>,
+    ) -> Result<(), StoreError> {
+        self.settle(consistency).await?;
+        self.member.reads.read_each(keys, || self.now(), show).await
+    }
+
+    fn time(&self) -> Option<Timestamp> {
+        Some(self.member.clock.now().max(self.now()))
+    }
+
     async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError> {
         let now = self.settle(consistency).await?;
         self.member.reads.read_range(scan, now).await

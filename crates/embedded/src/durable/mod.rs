@@ -170,6 +170,10 @@ impl<T: Tables> Engine for DurableEngine<T> {
         self.database.load().get(key, projection, now, tier, &self.context.config.budget)
     }
 
+    fn show_cached(&self, keys: &[&str], now: Timestamp, show: &mut kvstore_storage::ShowValue<'_>) -> Option<usize> {
+        self.database.load().show_cached(keys, now, show)
+    }
+
     fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError> {
         self.database.load().prefetch(batch, tier, &self.context.config.budget)
     }

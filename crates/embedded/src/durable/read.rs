@@ -42,6 +42,15 @@ fn entry(key: &Key, record: &Record<'_>, value: Option<Bytes>) -> Entry {
 }
 
 impl<T: Tables> Database<T> {
+    pub(super) fn show_cached(&self, keys: &[&str], now: Timestamp, show: &mut kvstore_storage::ShowValue<'_>) -> Option<usize> {
+        let found = self.cache.find_all(keys, kvstore_types::limits::INLINE_VALUE_BYTES_MAX);
+        let values =
+            || found.iter().map(|known| known.entry.as_ref().filter(|cached| cached.header.is_live(now)).map(|cached| &cached.value.bytes));
+        // Prefetch: the first byte of each value, so that the processor's cache misses overlap.
+        std::hint::black_box(values().flatten().fold(0, |all, bytes| all ^ bytes.first().copied().unwrap_or_default()));
+        values().all(show).then_some(found.len())
+    }
+
     /// A value over 4 KiB holds its share of the budget, which is taken before it is read.
     pub(super) fn get(
         &self,

@@ -139,6 +139,17 @@ impl EntryCache {
         }
     }
 
+    /// Looks keys up, as far as the first one that is not known, or has a value of more than `value_bytes_max`.
+    pub(crate) fn find_all(&self, keys: &[&str], value_bytes_max: usize) -> Vec<Arc<KeyState>> {
+        let is_small = |known: &KeyState| known.entry.as_ref().is_none_or(|cached| cached.value.len() <= value_bytes_max);
+        let find =
+            |key: &&str| self.entries.get(*key).filter(|known| known.record <= self.shown.load(Ordering::Acquire) && is_small(known));
+        let mut found = Vec::with_capacity(keys.len());
+        found.extend(keys.iter().map_while(find));
+        self.hits.increment(found.len() as u64);
+        found
+    }
+
     /// The header alone, without counting as a use. It may be of a write that is under way.
     pub(crate) fn peek_header(&self, key: &Key) -> Option<Option<Header>> {
         self.entries.peek(key).map(|known| known.entry.as_ref().map(|cached| cached.header))
