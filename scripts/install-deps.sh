@@ -21,6 +21,10 @@ fi
 if [ "$what" = spreadsheet ]; then
     packages=(libreoffice-calc-nogui)
 fi
+# Some packages of Node.js bring their own npm, and conflict with Debian's.
+if [ "$what" = test ] && ! command -v npm >/dev/null; then
+    packages+=(npm)
+fi
 
 say() { printf '== %s\n' "$*" >&2; }
 

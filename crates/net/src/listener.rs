@@ -131,7 +131,8 @@ async fn connection<P: Protocol>(shared: Arc<Shared<P>>, stream: TcpStream, plac
     // Without this, small answers wait for the peer's acknowledgements.
     let _ = stream.set_nodelay(true);
     let ready = match tls {
-        Some(tls) => tls.accept(stream, &place, closing).await,
+        // Boxed, or each connection would keep the memory of a handshake.
+        Some(tls) => Box::pin(tls.accept(stream, &place, closing)).await,
         None => Handshake::Done(Stream::Plain(stream)),
     };
     match ready {

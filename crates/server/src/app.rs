@@ -28,7 +28,7 @@ use crate::{
     exit::Exit,
     hangup::Hangup,
     limits::CONNECTIONS_PER_MB_MAX,
-    nodes, resources,
+    nodes, redis_listener, resources,
     settings::{self, Settings, Storage},
     shutdown::Signals,
     systemd, telemetry,
@@ -42,6 +42,7 @@ const FAILED_DRAIN: Duration = Duration::from_secs(1);
 const RELEASE_MAX: Duration = Duration::from_secs(30);
 /// Connections that wait to be accepted; the kernel has a limit of its own (net.core.somaxconn).
 const BACKLOG: u32 = 1024;
+const REDIS_FLAG: &str = "--redis-listen";
 
 /// Serves until a signal comes or the store fails.
 /// `unknown` names variables that look like settings and are none.
@@ -79,7 +80,7 @@ async fn run(mut settings: Settings, metrics: PrometheusHandle) -> anyhow::Resul
         match serve_store(&settings, &metrics, &shutdown).await? {
             Ended::Exit(exit) => return Ok(exit),
             // At the same address, also where the system had chosen the port.
-            Ended::Reopen(address) => settings.listen = address,
+            Ended::Reopen(address, redis) => (settings.listen, settings.redis_listen) = (address, redis),
         }
         // It may have been replaced since the start.
         if let Some(token) = settings.token_file.as_deref().and_then(|path| settings::token_of_file(path).ok()) {
@@ -92,12 +93,13 @@ async fn run(mut settings: Settings, metrics: PrometheusHandle) -> anyhow::Resul
 enum Ended {
     Exit(Exit),
     /// It goes on once it is opened again.
-    Reopen(SocketAddr),
+    Reopen(SocketAddr, Option<SocketAddr>),
 }
 
 async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: &CancellationToken) -> anyhow::Result<Ended> {
     // Taken before anything is made in the data directory, and listened on once there is something to answer with.
-    let socket = bind(settings.listen).map_err(|error| cant_listen(settings.listen, &error))?;
+    let socket = bind(settings.listen).map_err(|error| cant_listen("--listen", settings.listen, &error))?;
+    let redis_socket = settings.redis_listen.map(|at| bind(at).map_err(|error| cant_listen(REDIS_FLAG, at, &error))).transpose()?;
     // Read before the store is opened, which may take minutes.
     let given = Encryption::given(settings)?;
     let plan = MemoryPlan::from_mb(settings.memory_mb);
@@ -120,13 +122,18 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
         let reason = "the store has tokens: without one of its own the server would let nobody in; start it with KVSTORE_TOKEN";
         return Err(Fatal::new(Exit::Error, reason).into());
     }
-    let listener = listen(socket, settings.listen, &*store).await?;
+    let listener = listen(socket, ("--listen", settings.listen), &*store).await?;
+    let redis_listener = match redis_socket.zip(settings.redis_listen) {
+        Some((socket, address)) => Some(listen(socket, (REDIS_FLAG, address), &*store).await?),
+        None => None,
+    };
+    let redis = redis_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let address = listener.local_addr().context("the listener has no address")?;
     let options = ApiOptions { links, ..api_options(settings, address, telemetry::renderer(metrics.clone())) };
     let app = App::new(service.clone(), options);
     let encryption = given.map_or_else(|| Encryption::self_signed(settings, address), |given| Ok(Some(given)))?;
     serve_options.tls = encryption.as_ref().map(Encryption::config);
-    announce(settings, address, encryption.as_ref());
+    announce(settings, address, redis, encryption.as_ref());
 
     let background = shutdown.child_token();
     // Also while the last requests are served.
@@ -137,11 +144,14 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
         let clock = Arc::new(SystemClock::default());
         tokio::spawn(service.clone().keep_backups(schedule, clock, background.clone()))
     });
-    drop(service);
     let (stop, drain) = (CancellationToken::new(), serve_options.drain);
+    let serving_redis = redis_listener::serve(redis_listener, &service, &serve_options, &stop);
+    drop(service);
     let mut serving = Box::pin(async {
         tokio::select! {
-            served = kvstore_api::serve(listener, app.clone(), serve_options, stop.clone()) => served,
+            (served, cut) = async { tokio::join!(kvstore_api::serve(listener, app.clone(), serve_options, stop.clone()), serving_redis) } => {
+                served.map(|left| left + cut)
+            }
             never = stop_on(shutdown, &app, drain, &stop) => match never {},
         }
     });
@@ -169,7 +179,7 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
                 drop(app);
                 end(&mut backing_up).await;
                 release(store, &settings.data_dir).await;
-                return Ok(Ended::Reopen(address));
+                return Ok(Ended::Reopen(address, redis));
             }
             tracing::error!(reason, "the store failed; the process exits, since what the failed write left behind is not known. Check the disk, then start again");
             // Those who wait are told that their outcome is unknown, if they take the answer now.
@@ -237,18 +247,18 @@ fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
 }
 
 /// Lets clients connect, or closes the store.
-async fn listen(socket: TcpSocket, address: SocketAddr, store: &dyn Store) -> Result<TcpListener, Fatal> {
+async fn listen(socket: TcpSocket, (flag, address): (&str, SocketAddr), store: &dyn Store) -> Result<TcpListener, Fatal> {
     match socket.listen(BACKLOG) {
         Ok(listener) => Ok(listener),
         Err(error) => {
             close(store).await?;
-            Err(cant_listen(address, &error))
+            Err(cant_listen(flag, address, &error))
         }
     }
 }
 
-fn cant_listen(address: SocketAddr, error: &io::Error) -> Fatal {
-    Fatal::new(Exit::Listen, format!("can't listen on {address}: {error}; stop what uses it, or choose another with --listen"))
+fn cant_listen(flag: &str, address: SocketAddr, error: &io::Error) -> Fatal {
+    Fatal::new(Exit::Listen, format!("can't listen on {address}: {error}; stop what uses it, or choose another with {flag}"))
 }
 
 /// Opens the store of the settings; one of a cluster with what takes connections of the other nodes.
@@ -316,7 +326,7 @@ fn serve_options(settings: &Settings) -> ServeOptions {
     }
 }
 
-fn announce(settings: &Settings, address: SocketAddr, encryption: Option<&Encryption>) {
+fn announce(settings: &Settings, address: SocketAddr, redis: Option<SocketAddr>, encryption: Option<&Encryption>) {
     let data = match settings.storage {
         Storage::Embedded => std::path::absolute(&settings.data_dir).unwrap_or_else(|_| settings.data_dir.clone()).display().to_string(),
         // The URL may hold a password.
@@ -327,6 +337,7 @@ fn announce(settings: &Settings, address: SocketAddr, encryption: Option<&Encryp
     let banner = Banner {
         scheme: settings.scheme(),
         address,
+        redis,
         data: &data,
         memory_mb: settings.memory_mb,
         needs_token: settings.token.is_some(),

@@ -9,6 +9,8 @@ use std::{
 pub(crate) struct Banner<'a> {
     pub(crate) scheme: &'a str,
     pub(crate) address: SocketAddr,
+    /// The address for Redis's protocol.
+    pub(crate) redis: Option<SocketAddr>,
     pub(crate) data: &'a str,
     pub(crate) memory_mb: u64,
     pub(crate) needs_token: bool,
@@ -26,6 +28,9 @@ impl Banner<'_> {
         // Writing to a String can't fail.
         let _ = writeln!(text, "kvstore {} is serving", env!("CARGO_PKG_VERSION"));
         let _ = writeln!(text, "  API      {root}/kv-store/v1/");
+        if let Some(address) = self.redis {
+            let _ = writeln!(text, "  Redis    {}://{}", self.scheme.replace("http", "redis"), reachable(address));
+        }
         let _ = writeln!(text, "  browse   {root}/kv-store/admin/");
         let _ = writeln!(text, "  docs     {root}/   schema {root}/kv-store/schema/");
         let _ = writeln!(text, "  health   {root}/kv-store/v1/health/   metrics {root}/metrics");

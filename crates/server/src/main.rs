@@ -13,6 +13,7 @@ mod hangup;
 mod limits;
 mod log_writer;
 mod nodes;
+mod redis_listener;
 mod reload;
 mod resources;
 mod settings;

@@ -61,6 +61,10 @@ pub(crate) struct Settings {
     #[arg(long, env = "KVSTORE_PORT", value_name = "PORT")]
     port: Option<u16>,
 
+    /// A second address, for Redis's protocol, such as `:6379`
+    #[arg(long, env = "KVSTORE_REDIS_LISTEN", value_name = "IP:PORT", value_parser = parse_listen)]
+    pub(crate) redis_listen: Option<SocketAddr>,
+
     /// Where the data lies; it is made if it is not there
     #[arg(long, env = "KVSTORE_DATA_DIR", value_name = "DIR", default_value = "./kvstore-data")]
     pub(crate) data_dir: PathBuf,
@@ -277,11 +281,11 @@ impl Settings {
         ensure!(self.changes_kept_mb <= 1 << 30, "changes_kept_mb is {}; it is counted in MiB", self.changes_kept_mb);
         ensure!(self.changes_kept_hours <= 1 << 20, "changes_kept_hours is {}; give fewer than a hundred years", self.changes_kept_hours);
         self.check_token()?;
-        if !self.listen.ip().is_loopback() && self.token.is_none() && !self.insecure_no_auth {
+        let exposed = [self.listen].into_iter().chain(self.redis_listen).find(|address| !address.ip().is_loopback());
+        if let Some(address) = exposed.filter(|_| self.token.is_none() && !self.insecure_no_auth) {
             bail!(
-                "listening on {} lets other machines read and write without a token; set KVSTORE_TOKEN, \
-                 or listen on 127.0.0.1, or say --insecure-no-auth if the network is trusted",
-                self.listen
+                "listening on {address} lets other machines read and write without a token; set KVSTORE_TOKEN, \
+                 or listen on 127.0.0.1, or say --insecure-no-auth if the network is trusted"
             );
         }
         Ok(())

@@ -115,7 +115,8 @@ impl Caller {
     }
 
     /// Is cancelled when its rights end.
-    pub(crate) fn ended(&self) -> CancellationToken {
+    #[must_use]
+    pub fn ended(&self) -> CancellationToken {
         self.ended.clone()
     }
 
@@ -141,12 +142,30 @@ impl Caller {
     }
 
     /// Whether it may see what is stored under a key.
-    pub(crate) fn may_read(&self, key: &Key) -> bool {
-        !self.has_ended() && self.covers(Right::Read, |prefix| key.as_str().starts_with(prefix))
+    #[must_use]
+    pub fn may_read(&self, key: &Key) -> bool {
+        self.may_read_text(key.as_str())
+    }
+
+    pub(crate) fn may_read_text(&self, key: &str) -> bool {
+        !self.has_ended() && self.covers(Right::Read, |prefix| key.starts_with(prefix))
+    }
+
+    /// The prefixes over which it has a right; the empty one where that covers all keys.
+    ///
+    /// # Errors
+    /// It does not have the right at all.
+    pub fn prefixes(&self, right: Right) -> Result<Vec<&str>, ServiceError> {
+        self.check(right)?;
+        let all = self.grants_with(right).any(|grant| grant.prefixes.is_empty()).then_some("");
+        Ok(self.grants_with(right).flat_map(|grant| &grant.prefixes).map(|prefix| &**prefix).chain(all).collect())
     }
 
     /// Checks a right over one key.
-    pub(crate) fn check_key(&self, right: Right, key: &Key) -> Result<(), ServiceError> {
+    ///
+    /// # Errors
+    /// It does not have it.
+    pub fn check_key(&self, right: Right, key: &Key) -> Result<(), ServiceError> {
         self.check_keys(right, || format!("{:?}", key.as_str()), |prefix| key.as_str().starts_with(prefix))
     }
 

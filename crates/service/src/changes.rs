@@ -20,7 +20,7 @@ use kvstore_types::{ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Right, Service, ServiceError, Session};
+use crate::{Caller, Demand, Right, Service, ServiceError, Session};
 
 /// Between two looks whether there is memory for changes.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -96,9 +96,25 @@ impl Session<'_> {
         let (store, stopping, ended) = (Arc::clone(&self.store), self.stopping.clone(), self.caller.ended());
         Ok(Listener { store, place, range, query, is_current: false, stopping, ended, _waiting: waiting })
     }
+
+    /// One listener from now on for all clients of a protocol, with no right checked: the protocol must ask [`Caller::may_read`] of each
+    /// client that it hands a change to.
+    ///
+    /// # Errors
+    /// The store keeps no changes.
+    pub fn listen_for_all(&self, prefix: &str) -> Result<Listener, ServiceError> {
+        let query = ChangesQuery { after: None, from_beginning: false, prefix: prefix.into(), limit: 1_000, projection: Projection::Full };
+        self.enter(Caller::unrestricted(), Demand::Control)?.listen(query, false)
+    }
 }
 
 impl Service {
+    /// Whether the store has a change feed.
+    #[must_use]
+    pub fn keeps_changes(&self) -> bool {
+        !matches!(self.store.changes_end(), Err(StoreError::NotSupported(_)))
+    }
+
     /// Ends all waiting for changes: for a shutdown.
     pub fn stop_listeners(&self) {
         self.stopping.cancel();

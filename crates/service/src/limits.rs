@@ -25,3 +25,14 @@ pub(crate) const BACKUP_RETRY_SECONDS_MAX: u64 = 900;
 pub(crate) const SCHEDULE_LOOK_SECONDS: u64 = 60;
 /// How long a client may take to read one piece of a backup before it can lose its turn to another one.
 pub(crate) const BACKUP_STALL_MS: u64 = 10_000;
+
+/// How long a transaction waits for its keys and a thread, repeats included.
+pub(crate) const TRANSACTION_WAIT_MS_MAX: u64 = 10_000;
+/// Declared keys of transactions that are committed together, unless the first alone has more.
+pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
+/// Reads that a group of transactions has under way at one time.
+pub(crate) const TRANSACTION_READS_MAX: usize = 64;
+/// Threads for transactions that may block.
+pub(crate) const TRANSACTION_THREADS: usize = 32;
+/// Bytes that a group may have to go through, at worst, and still run on an async worker.
+pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;

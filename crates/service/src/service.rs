@@ -97,6 +97,18 @@ impl Service {
         self.clock.wall()
     }
 
+    /// The time that entries expire by. Where a database keeps it, this node's clock stands in for the database's.
+    #[must_use]
+    pub fn store_time(&self) -> Timestamp {
+        self.store.time().unwrap_or_else(|| self.now())
+    }
+
+    /// The revision up to which this node has applied all changes.
+    #[must_use]
+    pub fn applied_revision(&self) -> Revision {
+        self.store.applied_revision()
+    }
+
     #[must_use]
     pub const fn limits(&self) -> &Limits {
         &self.limits

@@ -54,6 +54,7 @@ mod programs;
 mod prometheus;
 mod proxied;
 mod readme;
+mod redis_protocol;
 mod reference;
 mod restore;
 mod resumed;

@@ -21,6 +21,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kvstore-postgres", &["kvstore-storage", "kvstore-tls", "kvstore-types"]),
     ("kvstore-service", &["kvstore-storage", "kvstore-types"]),
     ("kvstore-api", &["kvstore-net", "kvstore-service", "kvstore-types"]),
+    ("kvstore-resp", &["kvstore-net", "kvstore-service", "kvstore-types"]),
     ("kvstore-client", &["kvstore-tls", "kvstore-types"]),
     (
         "kvstore",
@@ -29,6 +30,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kvstore-client",
             "kvstore-embedded",
             "kvstore-postgres",
+            "kvstore-resp",
             "kvstore-service",
             "kvstore-storage",
             "kvstore-tls",

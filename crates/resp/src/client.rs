@@ -1,0 +1,82 @@
+//! `Client`: the settings of a connection that its commands can change. It knows no socket.
+
+use std::{net::SocketAddr, time::Instant};
+
+use bytes::Bytes;
+use kvstore_types::Consistency;
+
+use crate::{databases::Database, reply::Version};
+
+/// A connection's settings. A transaction works on a copy, since it may be repeated.
+#[derive(Debug, Clone)]
+pub(crate) struct Client {
+    pub(crate) id: u64,
+    pub(crate) peer: Option<SocketAddr>,
+    pub(crate) connected_at: Instant,
+    pub(crate) database: Database,
+    pub(crate) version: Version,
+    pub(crate) consistency: Consistency,
+    pub(crate) replies: Replies,
+    /// Set by CLIENT NO-EVICT: it keeps its place while it is idle.
+    pub(crate) keeps_place: bool,
+    /// The password of the last AUTH that succeeded, and its token's name.
+    pub(crate) token: Option<Bytes>,
+    pub(crate) user: Box<str>,
+    pub(crate) name: Box<str>,
+    pub(crate) library: Box<str>,
+    pub(crate) library_version: Box<str>,
+}
+
+/// What CLIENT REPLY has set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Replies {
+    On,
+    Off,
+    /// So many are left out.
+    Skip(u8),
+}
+
+impl Client {
+    pub(crate) fn new(id: u64, peer: Option<SocketAddr>, connected_at: Instant) -> Self {
+        Self {
+            id,
+            peer,
+            connected_at,
+            database: Database::default(),
+            version: Version::default(),
+            consistency: Consistency::default(),
+            replies: Replies::On,
+            keeps_place: false,
+            token: None,
+            user: Box::default(),
+            name: Box::default(),
+            library: Box::default(),
+            library_version: Box::default(),
+        }
+    }
+
+    /// Whether the next reply is sent.
+    pub(crate) const fn takes_reply(&mut self) -> bool {
+        match self.replies {
+            Replies::On => return true,
+            Replies::Off => {}
+            Replies::Skip(0 | 1) => self.replies = Replies::On,
+            Replies::Skip(left) => self.replies = Replies::Skip(left - 1),
+        }
+        false
+    }
+
+    /// Its line of CLIENT LIST.
+    pub(crate) fn line(&self) -> String {
+        let Self { id, name, library, library_version, .. } = self;
+        format!(
+            "id={id} addr={} name={name} age={} flags={} db={} user={} resp={} lib-name={library} lib-ver={library_version}\n",
+            self.peer.map(|peer| peer.to_string()).unwrap_or_default(),
+            self.connected_at.elapsed().as_secs(),
+            if self.consistency == Consistency::Stale { "r" } else { "N" },
+            self.database.number(),
+            if matches!(&*self.user, "" | "-") { "default" } else { &self.user },
+            self.version as u8,
+        )
+    }
+}

@@ -1,0 +1,209 @@
+//! What a command is: its row in the table, and the context in which it runs. It knows no command in particular.
+
+use std::{collections::HashMap, time::Instant};
+
+use bytes::Bytes;
+use kvstore_service::{Need, View};
+use kvstore_types::Key;
+
+use crate::{
+    client::Client,
+    databases::Database,
+    error::{Failure, NOT_INTEGER, TOO_LONG},
+    node::Node,
+    numbers::integer,
+    reply::Reply,
+};
+
+pub(crate) type Answer = Result<Reply, Failure>;
+
+/// Runs a command on its arguments, which do not include its name. It may run again, and must change nothing but its context.
+pub(crate) type Handler = fn(&mut Context<'_>, &[Bytes]) -> Answer;
+
+/// How a command is run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// It needs no entries, and a script may call it.
+    Plain,
+    /// It is about the connection or the server.
+    Session,
+    /// GET, which has a way of its own.
+    Get,
+    /// It reads its keys.
+    Read,
+    /// It writes its keys.
+    Write,
+    /// The same, and keys of other databases.
+    Transfer,
+    /// It may list keys.
+    Listing,
+    /// FLUSHDB and FLUSHALL.
+    Flush,
+    /// It compiles or runs a script.
+    Script,
+    /// It changes how the connection takes commands, and has no handler.
+    Mode,
+}
+
+/// Which arguments are keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keys {
+    None,
+    First,
+    FirstTwo,
+    All,
+    /// Keys and values in turn.
+    Pairs,
+    /// The second argument counts those that follow it.
+    Counted,
+}
+
+/// A row of the table.
+#[derive(Debug)]
+pub(crate) struct Spec {
+    pub(crate) name: &'static str,
+    /// As in Redis: the arguments with the name; negative for "at least".
+    pub(crate) arity: i8,
+    pub(crate) kind: Kind,
+    pub(crate) keys: Keys,
+    pub(crate) need: Need,
+    pub(crate) handler: Handler,
+}
+
+impl Spec {
+    /// Whether it takes so many arguments, its name included.
+    pub(crate) fn takes(&self, arguments: usize) -> bool {
+        takes(self.arity, arguments)
+    }
+
+    pub(crate) const fn writes(&self) -> bool {
+        matches!(self.kind, Kind::Write | Kind::Transfer | Kind::Flush)
+    }
+
+    /// Whether it, or a command after it in a transaction, may use keys that are not known beforehand.
+    pub(crate) fn may_block(&self) -> bool {
+        matches!(self.kind, Kind::Transfer | Kind::Listing | Kind::Flush | Kind::Script) || self.name == "select"
+    }
+
+    /// How many keys a call with so many arguments, its name included, has at most.
+    pub(crate) const fn keys_max(&self, arguments: usize) -> usize {
+        match self.keys {
+            Keys::None | Keys::First => 1,
+            Keys::FirstTwo => 2,
+            Keys::Pairs => arguments / 2,
+            Keys::All | Keys::Counted => arguments,
+        }
+    }
+
+    pub(crate) fn names<'a>(&self, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+        let counted = || arguments.get(1).and_then(|count| usize::try_from(integer(count)?).ok()).unwrap_or(0);
+        let (skipped, step, count) = match self.keys {
+            Keys::None => (0, 1, 0),
+            Keys::First => (0, 1, 1),
+            Keys::FirstTwo => (0, 1, 2),
+            Keys::All => (0, 1, usize::MAX),
+            Keys::Pairs => (0, 2, usize::MAX),
+            Keys::Counted => (2, 1, counted()),
+        };
+        arguments.iter().skip(skipped).step_by(step).take(count)
+    }
+}
+
+/// A command with its arguments.
+#[derive(Debug)]
+pub(crate) struct Call {
+    pub(crate) spec: &'static Spec,
+    pub(crate) arguments: Vec<Bytes>,
+}
+
+impl Call {
+    /// Its keys. One that is not valid is left to the handler, which refuses it.
+    pub(crate) fn keys(&self, database: Database) -> impl Iterator<Item = (Key, Need)> {
+        let answers_value = || self.arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"get"));
+        let need = if self.spec.name == "set" && !answers_value() { Need::Header } else { self.spec.need };
+        self.spec.names(&self.arguments).filter_map(move |name| Some((database.key(name).ok()?, need)))
+    }
+}
+
+/// The commands, by their names.
+pub(crate) struct Table {
+    pub(crate) specs: &'static [Spec],
+    places: HashMap<&'static [u8], usize>,
+}
+
+impl Table {
+    pub(crate) fn new(specs: &'static [Spec]) -> Self {
+        Self { specs, places: specs.iter().enumerate().map(|(place, spec)| (spec.name.as_bytes(), place)).collect() }
+    }
+
+    /// A command with its place in the table.
+    pub(crate) fn find(&self, name: &[u8]) -> Option<(usize, &'static Spec)> {
+        let mut buffer = [0; 16];
+        let lowered = buffer.get_mut(..name.len())?;
+        lowered.copy_from_slice(name);
+        lowered.make_ascii_lowercase();
+        let place = match &*lowered {
+            b"get" => 0,
+            b"set" => 1,
+            name => *self.places.get(name)?,
+        };
+        Some((place, self.specs.get(place)?))
+    }
+}
+
+/// What a command works on.
+pub(crate) struct Context<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) table: &'static Table,
+    pub(crate) client: &'a mut Client,
+    pub(crate) view: &'a mut View,
+    /// When a script or a listing gives up.
+    pub(crate) deadline: Instant,
+}
+
+impl Context<'_> {
+    /// The key of a name in the client's database.
+    pub(crate) fn key(&self, name: &[u8]) -> Result<Key, Failure> {
+        self.client.database.key(name)
+    }
+
+    /// Store time, in milliseconds since the epoch.
+    pub(crate) const fn now_ms(&self) -> i64 {
+        self.view.now().as_micros() / 1_000
+    }
+
+    pub(crate) fn check_deadline(&self) -> Result<(), Failure> {
+        if Instant::now() < self.deadline { Ok(()) } else { Err(TOO_LONG) }
+    }
+
+    /// Runs a step whole or not at all.
+    pub(crate) fn atomically<T, E>(&mut self, step: impl FnOnce(&mut Context<'_>) -> Result<T, E>) -> Result<T, E> {
+        let Self { node, table, client, view, deadline } = self;
+        view.atomically(|view| step(&mut Context { node, table, client, view, deadline: *deadline }))
+    }
+
+    /// Runs a command whole or not at all.
+    pub(crate) fn call(&mut self, spec: &Spec, arguments: &[Bytes]) -> Answer {
+        self.atomically(|context| (spec.handler)(context, arguments))
+    }
+}
+
+/// Whether an arity takes so many words.
+pub(crate) const fn takes(arity: i8, words: usize) -> bool {
+    let least = arity.unsigned_abs() as usize;
+    words == least || (arity < 0 && words > least)
+}
+
+/// An option's or a subcommand's name in lower case. One that is too long to be any is cut.
+pub(crate) fn word(argument: &[u8]) -> String {
+    argument.iter().take(32).map(|byte| char::from(byte.to_ascii_lowercase())).collect()
+}
+
+pub(crate) fn whole_number(argument: &[u8]) -> Result<i64, Failure> {
+    integer(argument).ok_or(NOT_INTEGER)
+}
+
+/// The first arguments, which the arity guarantees, and the rest.
+pub(crate) fn split<const N: usize>(arguments: &[Bytes]) -> Result<(&[Bytes; N], &[Bytes]), Failure> {
+    arguments.split_first_chunk().ok_or(crate::error::SYNTAX)
+}

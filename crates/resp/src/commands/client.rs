@@ -1,0 +1,174 @@
+//! A connection's own commands: HELLO, AUTH, SELECT, CLIENT, READONLY and READWRITE.
+
+use bytes::Bytes;
+use kvstore_service::{Right, Unauthenticated};
+use kvstore_types::Consistency;
+
+use super::{server::REDIS_VERSION, subcommands::other_subcommand};
+use crate::{
+    client::{Client, Replies},
+    command::{Answer, Context, split, word},
+    databases::Database,
+    error::{Failure, SYNTAX, shown},
+    limits::PATTERN_BYTES_MAX,
+    numbers::integer,
+    reply::{Reply, Version},
+};
+
+const WRONG_PASSWORD: Failure = Failure::text("WRONGPASS invalid username-password pair or user is disabled.");
+
+/// The password is a token, and the user is `default` or the token's name.
+fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Result<(), Failure> {
+    let caller = match context.node.service.known_tokens().caller(Some(password)) {
+        Err(Unauthenticated::Unknown) => return Err(WRONG_PASSWORD),
+        caller => caller?,
+    };
+    if user != b"default" && user != caller.name().as_bytes() {
+        return Err(WRONG_PASSWORD);
+    }
+    // A server without tokens takes any password, and keeps none.
+    context.client.token = context.node.service.known_tokens().has_own().then(|| Bytes::copy_from_slice(password));
+    context.client.user = caller.name().into();
+    Ok(())
+}
+
+pub(super) fn auth(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    match arguments {
+        [_] if context.node.service.known_tokens().caller(None).is_ok() => Err(Failure::text(
+            "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
+        )),
+        [password] => authenticate(context, b"default", password),
+        [user, password] => authenticate(context, user, password),
+        _ => Err(SYNTAX),
+    }
+    .map(|()| Reply::OK)
+}
+
+pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    let version = match arguments.first().map(|version| integer(version)) {
+        None => context.client.version,
+        Some(Some(2)) => Version::Resp2,
+        Some(Some(3)) => Version::Resp3,
+        Some(Some(_)) => return Err(Failure::text("NOPROTO unsupported protocol version")),
+        Some(None) => return Err(Failure::text("ERR Protocol version is not an integer or out of range")),
+    };
+    let (mut credentials, mut name, mut options) = (None, None, arguments.get(1..).unwrap_or_default());
+    while let [option, rest @ ..] = options {
+        match (word(option).as_str(), rest) {
+            ("auth", [user, password, rest @ ..]) => (credentials, options) = (Some((user, password)), rest),
+            ("setname", [new, rest @ ..]) => (name, options) = (Some(label("Client names", new)?), rest),
+            _ => return Err(format!("ERR Syntax error in HELLO option '{}'", shown(option)).into()),
+        }
+    }
+    if let Some((user, password)) = credentials {
+        authenticate(context, user, password)?;
+    }
+    match context.node.service.known_tokens().caller(context.client.token.as_deref()) {
+        Err(Unauthenticated::NoToken | Unauthenticated::Unknown) => {
+            return Err(Failure::text(
+                "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option \
+                 can be used to authenticate the client and select the RESP protocol version at the same time",
+            ));
+        }
+        caller => caller?,
+    };
+    if let Some(name) = name {
+        context.client.name = name;
+    }
+    context.client.version = version;
+    Ok(Reply::map([
+        ("server", Reply::bulk("redis")),
+        ("version", Reply::bulk(REDIS_VERSION)),
+        ("proto", Reply::Integer(version as i64)),
+        ("id", Reply::Integer(context.client.id.cast_signed())),
+        ("mode", Reply::bulk("standalone")),
+        ("role", Reply::bulk("master")),
+        ("modules", Reply::Array(Vec::new())),
+    ]))
+}
+
+pub(super) fn select(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    let ([number], _) = split(arguments)?;
+    context.client.database = Database::parse(number)?;
+    Ok(Reply::OK)
+}
+
+pub(super) fn readonly(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
+    context.client.consistency = Consistency::Stale;
+    Ok(Reply::OK)
+}
+
+pub(super) fn readwrite(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
+    context.client.consistency = Consistency::Linearizable;
+    Ok(Reply::OK)
+}
+
+/// A text that can stand in a line of CLIENT LIST.
+fn label(what: &str, text: &[u8]) -> Result<Box<str>, Failure> {
+    if text.len() > PATTERN_BYTES_MAX {
+        return Err(format!("ERR {what} cannot have more than {PATTERN_BYTES_MAX} bytes").into());
+    }
+    if !text.iter().all(u8::is_ascii_graphic) {
+        return Err(format!("ERR {what} cannot contain spaces, newlines or special characters.").into());
+    }
+    Ok(String::from_utf8_lossy(text).into())
+}
+
+fn switch(argument: &[u8]) -> Result<bool, Failure> {
+    match word(argument).as_str() {
+        "on" => Ok(true),
+        "off" => Ok(false),
+        _ => Err(SYNTAX),
+    }
+}
+
+pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    let ([subcommand], arguments) = split(arguments)?;
+    let client = &mut *context.client;
+    match (word(subcommand).as_str(), arguments) {
+        ("id", []) => return Ok(Reply::Integer(client.id.cast_signed())),
+        ("info", []) => return Ok(Reply::Text(client.line().into())),
+        ("list", filter) => return list(context, filter),
+        ("getname", []) => return Ok((!client.name.is_empty()).then(|| Bytes::from(client.name.to_string())).into()),
+        ("setname", [name]) => client.name = label("Client names", name)?,
+        ("setinfo", [attribute, value]) => match word(attribute).as_str() {
+            "lib-name" => client.library = label("lib-name", value)?,
+            "lib-ver" => client.library_version = label("lib-ver", value)?,
+            _ => return Err(format!("ERR Unrecognized option '{}'", shown(attribute)).into()),
+        },
+        ("reply", [mode]) if word(mode) == "skip" => {
+            // Its own reply, and the next one.
+            client.replies = if client.replies == Replies::Off { Replies::Off } else { Replies::Skip(2) };
+        }
+        ("reply", [mode]) => client.replies = if switch(mode)? { Replies::On } else { Replies::Off },
+        ("no-evict", [mode]) => client.keeps_place = switch(mode)?,
+        // No entry is evicted, so none has a time of last use.
+        ("no-touch", [mode]) => drop(switch(mode)?),
+        _ => return other_subcommand("client", subcommand, arguments.len()),
+    }
+    Ok(Reply::OK)
+}
+
+/// The connections with the caller's token; for an administrator, all.
+fn list(context: &Context<'_>, filter: &[Bytes]) -> Answer {
+    let subscribers = context.node.channels.subscriber_ids();
+    let selects: Box<dyn Fn(&Client) -> bool> = match (filter.first().map(|option| word(option)).as_deref(), filter) {
+        (None, _) => Box::new(|_| true),
+        (Some("type"), [_, kind]) => match word(kind).as_str() {
+            "normal" => Box::new(|client| !subscribers.contains(&client.id)),
+            "pubsub" => Box::new(|client| subscribers.contains(&client.id)),
+            "master" | "replica" | "slave" => Box::new(|_| false),
+            _ => return Err(format!("ERR Unknown client type '{}'", shown(kind)).into()),
+        },
+        (Some("id"), [_, ids @ ..]) if !ids.is_empty() => {
+            let ids: Option<std::collections::HashSet<i64>> = ids.iter().map(|id| integer(id)).collect();
+            let ids = ids.ok_or(Failure::text("ERR Invalid client ID"))?;
+            Box::new(move |client| ids.contains(&client.id.cast_signed()))
+        }
+        _ => return Err(SYNTAX),
+    };
+    let sees_all = context.view.caller().has(Right::Admin);
+    let clients = context.node.clients.lock();
+    let shown = clients.values().filter(|client| (sees_all || client.user == context.client.user) && selects(client));
+    Ok(Reply::Text(shown.map(|client| client.line()).collect::<String>().into()))
+}

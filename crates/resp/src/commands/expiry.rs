@@ -1,0 +1,115 @@
+//! Expiry: EXPIRE and its family, TTL, PERSIST, and the times that SET and GETEX take.
+
+use bytes::Bytes;
+use kvstore_types::{Key, Projection, Timestamp, Ttl};
+
+use crate::{
+    command::{Answer, Context, split, whole_number, word},
+    error::{Failure, shown},
+    reply::Reply,
+};
+
+/// How a time is given.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Unit {
+    millis: i64,
+    is_absolute: bool,
+}
+
+pub(super) const EX: Unit = Unit { millis: 1_000, is_absolute: false };
+pub(super) const PX: Unit = Unit { millis: 1, is_absolute: false };
+pub(super) const EXAT: Unit = Unit { millis: 1_000, is_absolute: true };
+pub(super) const PXAT: Unit = Unit { millis: 1, is_absolute: true };
+
+/// A time that a command was given.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Deadline {
+    /// Milliseconds since the epoch.
+    at_ms: i64,
+    /// `None` where it has passed.
+    pub(super) ttl: Option<Ttl>,
+}
+
+impl Deadline {
+    fn new(command: &str, unit: Unit, number: i64, now_ms: i64) -> Result<Self, Failure> {
+        let at_ms = number.checked_mul(unit.millis).and_then(|millis| millis.checked_add(if unit.is_absolute { 0 } else { now_ms }));
+        let at_ms = at_ms.ok_or_else(|| invalid(command))?;
+        // A duration counts from the commit, by the clock of the node that orders writes.
+        let duration = Ttl::from_millis(at_ms.abs_diff(now_ms)).ok().filter(|_| !unit.is_absolute);
+        let ttl = duration.unwrap_or_else(|| Ttl::until(Timestamp::from_micros(at_ms.saturating_mul(1_000))));
+        Ok(Self { at_ms, ttl: (at_ms > now_ms).then_some(ttl) })
+    }
+
+    /// A time of SET or GETEX, which must be positive.
+    pub(super) fn positive(command: &str, unit: Unit, argument: &[u8], now_ms: i64) -> Result<Self, Failure> {
+        match whole_number(argument)? {
+            ..=0 => Err(invalid(command)),
+            number => Self::new(command, unit, number, now_ms),
+        }
+    }
+
+    /// Has a key expire then.
+    pub(super) fn apply(self, context: &mut Context<'_>, key: &Key) -> Result<(), Failure> {
+        Ok(if self.ttl.is_some() { context.view.set_ttl(key, self.ttl) } else { context.view.delete(key) }?)
+    }
+}
+
+fn invalid(command: &str) -> Failure {
+    format!("ERR invalid expire time in '{command}' command").into()
+}
+
+fn expires_ms(context: &Context<'_>, ttl: Ttl) -> i64 {
+    ttl.expires_at(context.view.now()).as_micros() / 1_000
+}
+
+pub(super) fn expire(context: &mut Context<'_>, command: &str, unit: Unit, arguments: &[Bytes]) -> Answer {
+    let ([name, time], options) = split(arguments)?;
+    let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
+    for option in options {
+        match word(option).as_str() {
+            "nx" => nx = true,
+            "xx" => xx = true,
+            "gt" => gt = true,
+            "lt" => lt = true,
+            _ => return Err(format!("ERR Unsupported option {}", shown(option)).into()),
+        }
+    }
+    if nx && (xx || gt || lt) {
+        return Err(Failure::text("ERR NX and XX, GT or LT options at the same time are not compatible"));
+    }
+    if gt && lt {
+        return Err(Failure::text("ERR GT and LT options at the same time are not compatible"));
+    }
+    let deadline = Deadline::new(command, unit, whole_number(time)?, context.now_ms())?;
+    let key = context.key(name)?;
+    let applies = match context.view.ttl_before_write(&key)? {
+        None => false,
+        Some(None) => !xx && !gt,
+        Some(Some(ttl)) => {
+            let present = expires_ms(context, ttl);
+            !nx && (!gt || deadline.at_ms > present) && (!lt || deadline.at_ms < present)
+        }
+    };
+    if applies {
+        deadline.apply(context, &key)?;
+    }
+    Ok(applies.into())
+}
+
+pub(super) fn ttl(context: &mut Context<'_>, unit: Unit, arguments: &[Bytes]) -> Answer {
+    let ([name], _) = split(arguments)?;
+    let Some(content) = context.view.get(&context.key(name)?, Projection::Header)? else { return Ok(Reply::Integer(-2)) };
+    let Some(ttl) = content.ttl else { return Ok(Reply::Integer(-1)) };
+    let millis = expires_ms(context, ttl) - if unit.is_absolute { 0 } else { context.now_ms() };
+    Ok(Reply::Integer((millis + unit.millis / 2) / unit.millis))
+}
+
+pub(super) fn persist(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    let ([name], _) = split(arguments)?;
+    let key = context.key(name)?;
+    let expires = context.view.ttl_before_write(&key)?.flatten().is_some();
+    if expires {
+        context.view.set_ttl(&key, None)?;
+    }
+    Ok(expires.into())
+}

@@ -1,0 +1,156 @@
+//! The table of commands: name, arity, kind, where its keys are, what it needs of them, and its handler.
+
+mod client;
+mod counters;
+mod expiry;
+mod hashes;
+mod keys;
+mod publish;
+mod scan;
+mod scripts;
+mod server;
+mod strings;
+mod subcommands;
+mod values;
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use kvstore_service::Need;
+
+pub(crate) use self::{counters::increment_of, scan::flushed_databases, strings::plain_puts, subcommands::check_subcommand};
+use crate::{
+    command::{Answer, Context, Keys, Kind, Spec, Table},
+    error::Failure,
+    reply::Reply,
+};
+
+pub(crate) static TABLE: LazyLock<Table> = LazyLock::new(|| Table::new(SPECS));
+
+macro_rules! commands {
+    ($($name:literal $arity:literal $kind:ident $keys:ident $need:ident $handler:expr;)*) => {
+        &[$(Spec { name: $name, arity: $arity, kind: Kind::$kind, keys: Keys::$keys, need: Need::$need, handler: $handler },)*]
+    };
+}
+
+/// GET and SET come first: `Table::find` has their places.
+const SPECS: &[Spec] = commands! {
+    "get"           2 Get      First    Value   strings::get;
+    "set"          -3 Write    First    Value   strings::set;
+    "setex"         4 Write    First    Nothing strings::setex;
+    "psetex"        4 Write    First    Nothing strings::psetex;
+    "setnx"         3 Write    First    Header  strings::setnx;
+    "getset"        3 Write    First    Value   strings::getset;
+    "getdel"        2 Write    First    Value   strings::getdel;
+    "getex"        -2 Write    First    Value   strings::getex;
+    "mget"         -2 Read     All      Value   strings::mget;
+    "mset"         -3 Write    Pairs    Nothing strings::mset;
+    "msetnx"       -3 Write    Pairs    Header  strings::msetnx;
+    "append"        3 Write    First    Value   strings::append;
+    "strlen"        2 Read     First    Value   strings::strlen;
+    "getrange"      4 Read     First    Value   strings::getrange;
+    "substr"        4 Read     First    Value   strings::getrange;
+    "setrange"      4 Write    First    Value   strings::setrange;
+    "incr"          2 Write    First    Value   |context, arguments| counters::increment(context, "incr", arguments);
+    "decr"          2 Write    First    Value   |context, arguments| counters::increment(context, "decr", arguments);
+    "incrby"        3 Write    First    Value   |context, arguments| counters::increment(context, "incrby", arguments);
+    "decrby"        3 Write    First    Value   |context, arguments| counters::increment(context, "decrby", arguments);
+    "incrbyfloat"   3 Write    First    Value   counters::incrbyfloat;
+
+    "del"          -2 Write    All      Header  keys::del;
+    "unlink"       -2 Write    All      Header  keys::del;
+    "exists"       -2 Read     All      Header  keys::exists;
+    "touch"        -2 Read     All      Header  keys::exists;
+    "type"          2 Read     First    Value   keys::type_of;
+    "rename"        3 Write    FirstTwo Value   keys::rename;
+    "renamenx"      3 Write    FirstTwo Value   keys::renamenx;
+    "copy"         -3 Transfer FirstTwo Header  keys::copy;
+    "move"          3 Transfer First    Value   keys::move_key;
+    "randomkey"     1 Listing  None     Nothing scan::randomkey;
+    "keys"          2 Listing  None     Nothing scan::keys;
+    "scan"         -2 Listing  None     Nothing scan::scan;
+    "dbsize"        1 Listing  None     Nothing scan::dbsize;
+    "flushdb"      -1 Flush    None     Nothing |context, arguments| scan::flush(context, "flushdb", arguments);
+    "flushall"     -1 Flush    None     Nothing |context, arguments| scan::flush(context, "flushall", arguments);
+
+    "expire"       -3 Write    First    Value   |context, arguments| expiry::expire(context, "expire", expiry::EX, arguments);
+    "pexpire"      -3 Write    First    Value   |context, arguments| expiry::expire(context, "pexpire", expiry::PX, arguments);
+    "expireat"     -3 Write    First    Value   |context, arguments| expiry::expire(context, "expireat", expiry::EXAT, arguments);
+    "pexpireat"    -3 Write    First    Value   |context, arguments| expiry::expire(context, "pexpireat", expiry::PXAT, arguments);
+    "ttl"           2 Read     First    Header  |context, arguments| expiry::ttl(context, expiry::EX, arguments);
+    "pttl"          2 Read     First    Header  |context, arguments| expiry::ttl(context, expiry::PX, arguments);
+    "expiretime"    2 Read     First    Header  |context, arguments| expiry::ttl(context, expiry::EXAT, arguments);
+    "pexpiretime"   2 Read     First    Header  |context, arguments| expiry::ttl(context, expiry::PXAT, arguments);
+    "persist"       2 Write    First    Value   expiry::persist;
+
+    "hset"         -4 Write    First    Value   |context, arguments| hashes::hset(context, "hset", arguments);
+    "hmset"        -4 Write    First    Value   |context, arguments| hashes::hset(context, "hmset", arguments).map(|_| Reply::OK);
+    "hsetnx"        4 Write    First    Value   hashes::hsetnx;
+    "hget"          3 Read     First    Value   hashes::hget;
+    "hmget"        -3 Read     First    Value   hashes::hmget;
+    "hgetall"       2 Read     First    Value   hashes::hgetall;
+    "hdel"         -3 Write    First    Value   hashes::hdel;
+    "hexists"       3 Read     First    Value   hashes::hexists;
+    "hlen"          2 Read     First    Value   hashes::hlen;
+    "hkeys"         2 Read     First    Value   hashes::hkeys;
+    "hvals"         2 Read     First    Value   hashes::hvals;
+    "hstrlen"       3 Read     First    Value   hashes::hstrlen;
+    "hincrby"       4 Write    First    Value   hashes::hincrby;
+    "hincrbyfloat"  4 Write    First    Value   hashes::hincrbyfloat;
+    "hscan"        -3 Read     First    Value   hashes::hscan;
+
+    "multi"         1 Mode     None     Nothing not_in_transaction;
+    "exec"          1 Mode     None     Nothing not_in_transaction;
+    "discard"       1 Mode     None     Nothing not_in_transaction;
+    "watch"        -2 Mode     All      Header  not_in_transaction;
+    "unwatch"       1 Session  None     Nothing |_, _| Ok(Reply::OK);
+
+    "eval"         -3 Script   Counted  Value   scripts::eval;
+    "evalsha"      -3 Script   Counted  Value   scripts::evalsha;
+    "eval_ro"      -3 Script   Counted  Value   scripts::eval_ro;
+    "evalsha_ro"   -3 Script   Counted  Value   scripts::evalsha_ro;
+    "script"       -2 Script   None     Nothing scripts::script;
+
+    "subscribe"    -2 Mode     None     Nothing not_in_transaction;
+    "unsubscribe"  -1 Mode     None     Nothing not_in_transaction;
+    "psubscribe"   -2 Mode     None     Nothing not_in_transaction;
+    "punsubscribe" -1 Mode     None     Nothing not_in_transaction;
+    "publish"       3 Write    None     Nothing publish::publish;
+    "pubsub"       -2 Plain    None     Nothing publish::pubsub;
+
+    "hello"        -1 Session  None     Nothing client::hello;
+    "auth"         -2 Session  None     Nothing client::auth;
+    "select"        2 Plain    None     Nothing client::select;
+    "client"       -2 Session  None     Nothing client::client;
+    "readonly"      1 Session  None     Nothing client::readonly;
+    "readwrite"     1 Session  None     Nothing client::readwrite;
+    "quit"         -1 Mode     None     Nothing not_in_transaction;
+    "reset"         1 Mode     None     Nothing not_in_transaction;
+    "ping"         -1 Plain    None     Nothing server::ping;
+    "echo"          2 Plain    None     Nothing server::echo;
+    "time"          1 Plain    None     Nothing server::time;
+    "info"         -1 Listing  None     Nothing server::info;
+    "command"      -1 Plain    None     Nothing server::command;
+    "config"       -2 Session  None     Nothing server::config;
+    "cluster"      -2 Session  None     Nothing |_, _| Err(Failure::text("ERR This instance has cluster support disabled"));
+};
+
+fn not_in_transaction(_: &mut Context<'_>, _: &[Bytes]) -> Answer {
+    Err(Failure::text("ERR Command not allowed inside a transaction"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_command_is_found_by_its_name_and_is_on_the_page() {
+        let page = include_str!("../../../../docs/redis.md");
+        let list = page.split("\n## ").find(|section| section.starts_with("Commands")).unwrap();
+        for spec in SPECS {
+            let name = spec.name.to_uppercase();
+            assert_eq!(TABLE.find(name.as_bytes()).map(|(_, found)| found.name), Some(spec.name));
+            assert!(list.contains(&format!("`{name}`")), "docs/redis.md does not list {name}");
+        }
+    }
+}

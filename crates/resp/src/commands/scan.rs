@@ -1,0 +1,156 @@
+//! Listings: SCAN, KEYS, DBSIZE, RANDOMKEY, and flushing within a transaction. They reach the caller's prefixes alone.
+
+use bytes::Bytes;
+use kvstore_service::{Content, Right};
+use kvstore_types::{Key, Projection, limits::PAGE_ENTRIES_MAX};
+
+use super::values::type_name;
+use crate::{
+    command::{Answer, Context, split, whole_number, word},
+    databases::Database,
+    error::{Failure, SYNTAX},
+    glob::Glob,
+    limits::{KEYS_BYTES_MAX, SCAN_KEYS_MIN, SCAN_PAGES_MAX},
+    listing::Listing,
+    reply::Reply,
+};
+
+/// Cursors stay below this, so that JavaScript and Lua keep all their digits.
+const CURSORS_END: u64 = 100_000_000_000_000;
+
+/// The options of SCAN and HSCAN.
+pub(super) struct Options<'a> {
+    pub(super) pattern: Glob<'a>,
+    count: usize,
+    pub(super) type_name: Option<String>,
+}
+
+impl<'a> Options<'a> {
+    pub(super) fn parse(arguments: &'a [Bytes]) -> Result<Self, Failure> {
+        let mut options = Self { pattern: Glob::ALL, count: 0, type_name: None };
+        for pair in arguments.chunks(2) {
+            let ([option, value], _) = split(pair)?;
+            match word(option).as_str() {
+                "match" => options.pattern = Glob::new(value)?,
+                "count" => options.count = usize::try_from(whole_number(value)?).ok().filter(|count| *count > 0).ok_or(SYNTAX)?,
+                "type" => options.type_name = Some(word(value)),
+                _ => return Err(SYNTAX),
+            }
+        }
+        Ok(options)
+    }
+}
+
+pub(super) fn cursor(argument: &[u8]) -> Result<u64, Failure> {
+    std::str::from_utf8(argument).ok().and_then(|text| text.parse().ok()).ok_or(Failure::text("ERR invalid cursor"))
+}
+
+/// Shows the keys of the next page. `false` where there was none left.
+fn page(
+    context: &mut Context<'_>,
+    listing: &mut Listing,
+    (limit, projection): (usize, Projection),
+    mut show: impl FnMut(&Key, &Content),
+) -> Result<bool, Failure> {
+    let Some(query) = listing.query(limit, projection) else { return Ok(false) };
+    context.check_deadline()?;
+    let next = context.view.list(&query, |key, content| {
+        if listing.shows(key) {
+            show(key, content);
+        }
+    })?;
+    listing.advance(next);
+    Ok(true)
+}
+
+const NAMES: (usize, Projection) = (PAGE_ENTRIES_MAX, Projection::Header);
+
+pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    let ([number], options) = split(arguments)?;
+    let (number, options, database) = (cursor(number)?, Options::parse(options)?, context.client.database);
+    let unknown = Failure::text("ERR invalid cursor; this node does not know it (any more), so begin again with 0");
+    let after = (number != 0).then(|| context.node.cursors.lock().get(&number).ok_or(unknown)).transpose()?;
+    let mut listing = Listing::new(context.view.caller(), Right::Read, database, &options.pattern.prefix(), after)?;
+    let projection = if options.type_name.is_some() { Projection::Full } else { Projection::Header };
+    let (mut names, mut left) = (Vec::new(), options.count.clamp(SCAN_KEYS_MIN, PAGE_ENTRIES_MAX));
+    // A page ends with each of the caller's prefixes, and within each other database.
+    for _ in 0..SCAN_PAGES_MAX {
+        let has_read = page(context, &mut listing, (left, projection), |key, content| {
+            left = left.saturating_sub(1);
+            let name = database.name(key);
+            if options.pattern.matches(&name) && options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content)) {
+                names.push(Reply::bulk(name));
+            }
+        })?;
+        if !has_read || left < SCAN_KEYS_MIN / 2 {
+            break;
+        }
+    }
+    let next = listing.into_cursor().map_or(0, |key| {
+        let number = rand::random_range(1..CURSORS_END);
+        context.node.cursors.lock().insert(number, key, 0);
+        number
+    });
+    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(names)]))
+}
+
+pub(super) fn keys(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    let ([pattern], _) = split(arguments)?;
+    let (pattern, database) = (Glob::new(pattern)?, context.client.database);
+    let mut listing = Listing::new(context.view.caller(), Right::Read, database, &pattern.prefix(), None)?;
+    let (mut names, mut bytes) = (Vec::new(), 0);
+    while page(context, &mut listing, NAMES, |key, _| {
+        let name = database.name(key);
+        if pattern.matches(&name) {
+            bytes += name.len() + size_of::<Reply>();
+            names.push(Reply::bulk(name));
+        }
+    })? {
+        if bytes > KEYS_BYTES_MAX {
+            return Err(Failure::Limit("too many keys match; use SCAN"));
+        }
+    }
+    Ok(Reply::Array(names))
+}
+
+/// The keys of a database, and how many of them expire.
+pub(super) fn count(context: &mut Context<'_>, database: Database) -> Result<(usize, usize), Failure> {
+    let mut listing = Listing::new(context.view.caller(), Right::Read, database, "", None)?;
+    let (mut keys, mut expiring) = (0, 0);
+    while page(context, &mut listing, NAMES, |_, content| {
+        keys += 1;
+        expiring += usize::from(content.ttl.is_some());
+    })? {}
+    Ok((keys, expiring))
+}
+
+pub(super) fn dbsize(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
+    Ok(Reply::count(count(context, context.client.database)?.0))
+}
+
+pub(super) fn randomkey(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
+    let database = context.client.database;
+    let mut listing = Listing::new(context.view.caller(), Right::Read, database, "", None)?;
+    let mut keys = Vec::new();
+    while keys.is_empty() && page(context, &mut listing, NAMES, |key, _| keys.push(key.clone()))? {}
+    Ok(keys.get(rand::random_range(0..keys.len().max(1))).map_or(Reply::Null, |key| Reply::bulk(database.name(key))))
+}
+
+/// The databases that FLUSHDB or FLUSHALL empties.
+pub(crate) fn flushed_databases(command: &str, arguments: &[Bytes], selected: Database) -> Result<Vec<Database>, Failure> {
+    if arguments.len() > 1 || arguments.iter().any(|mode| !matches!(word(mode).as_str(), "sync" | "async")) {
+        return Err(SYNTAX);
+    }
+    Ok(Database::all().filter(|database| command == "flushall" || *database == selected).collect())
+}
+
+pub(super) fn flush(context: &mut Context<'_>, command: &str, arguments: &[Bytes]) -> Answer {
+    for database in flushed_databases(command, arguments, context.client.database)? {
+        let mut listing = Listing::new(context.view.caller(), Right::Write, database, "", None)?;
+        let mut keys = Vec::new();
+        while page(context, &mut listing, NAMES, |key, _| keys.push(key.clone()))? {
+            keys.drain(..).try_for_each(|key| context.view.delete(&key))?;
+        }
+    }
+    Ok(Reply::OK)
+}

@@ -1,0 +1,79 @@
+//! EVAL and its family, and the node's cache of scripts.
+
+use bytes::Bytes;
+use kvstore_service::Right;
+
+use super::subcommands::other_subcommand;
+use crate::{
+    command::{Answer, Context, split, whole_number, word},
+    error::Failure,
+    lua::{self, Access},
+    node::Script,
+    reply::Reply,
+};
+
+/// A token that reaches no entries must not take the threads of scripts.
+fn check_right(context: &Context<'_>) -> Result<(), Failure> {
+    let caller = context.view.caller();
+    Ok(caller.prefixes(if caller.has(Right::Write) { Right::Write } else { Right::Read }).map(drop)?)
+}
+
+/// Compiles a text, unless it is known. Gives it with its SHA-1.
+fn load(context: &Context<'_>, text: &[u8]) -> Result<(String, Script), Failure> {
+    let sha = lua::sha1_hex(text);
+    if let Some(script) = context.node.scripts.lock().get(&sha) {
+        return Ok((sha, script));
+    }
+    let script = lua::compile(text)?;
+    context.node.scripts.lock().insert(sha.clone(), script.clone(), script.bytecode.len());
+    Ok((sha, script))
+}
+
+fn find(context: &Context<'_>, sha: &[u8]) -> Result<(String, Script), Failure> {
+    let sha = String::from_utf8_lossy(sha.get(..41).unwrap_or(sha)).to_ascii_lowercase();
+    let script = context.node.scripts.lock().get(&sha);
+    Ok((sha, script.ok_or(Failure::text("NOSCRIPT No matching script. Please use EVAL."))?))
+}
+
+type Source = fn(&Context<'_>, &[u8]) -> Result<(String, Script), Failure>;
+
+fn run(context: &mut Context<'_>, source: Source, access: Access, arguments: &[Bytes]) -> Answer {
+    check_right(context)?;
+    let ([script, count], rest) = split(arguments)?;
+    let count = usize::try_from(whole_number(count)?).map_err(|_| Failure::text("ERR Number of keys can't be negative"))?;
+    let (keys, values) = rest.split_at_checked(count).ok_or(Failure::text("ERR Number of keys can't be greater than number of args"))?;
+    let (sha, script) = source(context, script)?;
+    let access = if script.is_read_only { Access::Read } else { access };
+    lua::run(context, &lua::Invocation { sha: &sha, bytecode: &script.bytecode, keys, values, access })
+}
+
+pub(super) fn eval(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    run(context, load, Access::Write, arguments)
+}
+
+pub(super) fn evalsha(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    run(context, find, Access::Write, arguments)
+}
+
+pub(super) fn eval_ro(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    run(context, load, Access::Read, arguments)
+}
+
+pub(super) fn evalsha_ro(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    run(context, find, Access::Read, arguments)
+}
+
+pub(super) fn script(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    check_right(context)?;
+    let ([subcommand], arguments) = split(arguments)?;
+    match (word(subcommand).as_str(), arguments) {
+        ("load", [text]) => Ok(Reply::bulk(load(context, text)?.0)),
+        ("exists", [_, ..]) => Ok(Reply::Array(arguments.iter().map(|sha| find(context, sha).is_ok().into()).collect())),
+        ("flush", modes) if modes.len() < 2 && modes.iter().all(|mode| matches!(word(mode).as_str(), "sync" | "async")) => {
+            context.node.scripts.lock().clear();
+            Ok(Reply::OK)
+        }
+        ("flush", _) => Err(Failure::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
+        _ => other_subcommand("script", subcommand, arguments.len()),
+    }
+}

@@ -1,0 +1,151 @@
+//! What a client asks of the server as a whole: PING, ECHO, TIME, INFO, COMMAND, CONFIG GET.
+
+use std::fmt::Write;
+
+use bytes::Bytes;
+
+use super::{scan, subcommands::other_subcommand};
+use crate::{
+    command::{Answer, Context, Keys, Kind, Spec, split, word},
+    databases::Database,
+    error::{Failure, SYNTAX},
+    glob::Glob,
+    limits::DATABASES,
+    reply::Reply,
+};
+
+/// Frameworks refuse older versions, and send commands that are not here to newer ones.
+pub(super) const REDIS_VERSION: &str = "7.2.4";
+
+pub(super) fn ping(_: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    match arguments {
+        [] => Ok(Reply::status("PONG")),
+        [message] => Ok(Reply::Bulk(message.clone())),
+        _ => Err(Failure::arity("ping")),
+    }
+}
+
+pub(super) fn echo(_: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    Ok(arguments.first().cloned().into())
+}
+
+pub(super) fn time(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
+    let micros = context.view.now().as_micros();
+    Ok(Reply::Array([micros / 1_000_000, micros % 1_000_000].map(|part| Reply::bulk(part.to_string())).into()))
+}
+
+pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    let asked: Vec<String> = arguments.iter().map(|section| word(section)).collect();
+    let names = |wanted: &[&str]| asked.iter().any(|name| wanted.contains(&name.as_str()));
+    let (node, all) = (context.node, names(&["all", "everything"]));
+    let (uptime, memory) = (node.started_at.elapsed().as_secs(), resident_bytes());
+    let server = format!(
+        "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\n\
+         uptime_in_seconds:{uptime}\nuptime_in_days:{}\n",
+        env!("CARGO_PKG_VERSION"),
+        usize::BITS,
+        std::process::id(),
+        node.port,
+        uptime / 86_400,
+    );
+    let mut sections = vec![
+        ("Server", server),
+        ("Clients", format!("connected_clients:{}\n", node.clients.lock().len())),
+        ("Memory", format!("used_memory:{memory}\nused_memory_human:{}M\nmaxmemory:0\nmaxmemory_policy:noeviction\n", memory >> 20)),
+        ("Persistence", "loading:0\naof_enabled:1\n".into()),
+        ("Replication", "role:master\nconnected_slaves:0\n".into()),
+        ("Cluster", "cluster_enabled:0\n".into()),
+    ];
+    sections.retain(|(name, _)| all || asked.is_empty() || names(&["default", &name.to_lowercase()]));
+    // Counting reads every key, and clients send a plain INFO whenever they connect.
+    if all || names(&["keyspace"]) {
+        let mut lines = String::new();
+        for database in Database::all() {
+            if let (keys @ 1.., expiring) = scan::count(context, database)? {
+                let _ = writeln!(lines, "db{}:keys={keys},expires={expiring},avg_ttl=0", database.number());
+            }
+        }
+        sections.push(("Keyspace", lines));
+    }
+    let sections: Vec<String> = sections.iter().map(|(name, lines)| format!("# {name}\n{lines}")).collect();
+    Ok(Reply::Text(sections.join("\n").replace('\n', "\r\n").into()))
+}
+
+fn resident_bytes() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    kib.unwrap_or(0) << 10
+}
+
+pub(super) fn config(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    let ([subcommand], patterns) = split(arguments)?;
+    let patterns = match (word(subcommand).as_str(), patterns) {
+        ("get", [_, ..]) => patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect::<Vec<_>>(),
+        _ => return other_subcommand("config", subcommand, patterns.len()),
+    };
+    let patterns = patterns.iter().map(|pattern| Glob::new(pattern)).collect::<Result<Vec<_>, _>>()?;
+    let settings = [
+        ("databases", DATABASES.to_string()),
+        ("timeout", "0".into()),
+        ("save", String::new()),
+        ("appendonly", "yes".into()),
+        ("appendfsync", "always".into()),
+        ("maxmemory", "0".into()),
+        ("maxmemory-policy", "noeviction".into()),
+        ("replica-read-only", "yes".into()),
+        ("notify-keyspace-events", String::new()),
+        ("proto-max-bulk-len", context.node.service.limits().value_bytes_max.to_string()),
+    ];
+    let found = settings.into_iter().filter(|(name, _)| patterns.iter().any(|pattern| pattern.matches(name.as_bytes())));
+    Ok(Reply::Map(found.flat_map(|(name, value)| [Reply::bulk(name), Reply::bulk(value)]).collect()))
+}
+
+pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    let table = context.table;
+    let all = || Reply::Array(table.specs.iter().map(description).collect());
+    let Some((subcommand, arguments)) = arguments.split_first() else { return Ok(all()) };
+    let listed = |pattern: Glob<'_>| {
+        Reply::Array(table.specs.iter().filter(|spec| pattern.matches(spec.name.as_bytes())).map(|spec| Reply::bulk(spec.name)).collect())
+    };
+    Ok(match (word(subcommand).as_str(), arguments) {
+        ("count", []) => Reply::count(table.specs.len()),
+        ("info", []) => all(),
+        ("info", names) => {
+            Reply::Array(names.iter().map(|name| table.find(name).map_or(Reply::Null, |(_, spec)| description(spec))).collect())
+        }
+        ("list", []) => listed(Glob::ALL),
+        ("list", [filter, by, value]) if word(filter) == "filterby" => match word(by).as_str() {
+            "pattern" => listed(Glob::new(&value.to_ascii_lowercase())?),
+            // There are no modules, and rights know no categories of commands.
+            "module" | "aclcat" => Reply::Array(Vec::new()),
+            _ => return Err(SYNTAX),
+        },
+        ("list", _) => return Err(SYNTAX),
+        ("getkeys", [name, rest @ ..]) => match table.find(name).ok_or(Failure::text("ERR Invalid command specified"))?.1 {
+            spec if spec.keys == Keys::None => return Err(Failure::text("ERR The command has no key arguments")),
+            spec if !spec.takes(arguments.len()) => return Err(Failure::text("ERR Invalid number of arguments specified for command")),
+            spec => Reply::Array(spec.names(rest).cloned().map(Reply::Bulk).collect()),
+        },
+        _ => return other_subcommand("command", subcommand, arguments.len()),
+    })
+}
+
+/// A command as COMMAND INFO shows it, without categories, tips, key specifications and subcommands.
+fn description(spec: &Spec) -> Reply {
+    let flags = [
+        ("write", spec.writes() && spec.name != "publish"),
+        ("readonly", matches!(spec.kind, Kind::Get | Kind::Read | Kind::Listing) && spec.name != "info"),
+        ("noscript", matches!(spec.kind, Kind::Session | Kind::Script | Kind::Mode)),
+        ("movablekeys", spec.keys == Keys::Counted),
+    ];
+    let places = match spec.keys {
+        Keys::None | Keys::Counted => [0, 0, 0],
+        Keys::First => [1, 1, 1],
+        Keys::FirstTwo => [1, 2, 1],
+        Keys::All => [1, -1, 1],
+        Keys::Pairs => [1, -1, 2],
+    };
+    let flags = Reply::Set(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| Reply::status(flag)).collect());
+    let head = [Reply::bulk(spec.name), Reply::Integer(spec.arity.into()), flags];
+    Reply::Array(head.into_iter().chain(places.map(Reply::Integer)).chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4)).collect())
+}

@@ -1,0 +1,68 @@
+//! Redis's databases as key prefixes: 0 is the plain key space, and *n* the keys under `db<n>:`.
+
+use std::borrow::Cow;
+
+use kvstore_types::{Key, limits::KEY_CHARS_MAX};
+
+use crate::{
+    error::{Failure, NOT_INTEGER},
+    escape,
+    limits::DATABASES,
+    numbers::integer,
+};
+
+/// What the keys of published messages begin with. They belong to no database.
+pub(crate) const MESSAGES: &str = "pubsub:";
+
+const PREFIXES: [&str; DATABASES as usize] =
+    ["", "db1:", "db2:", "db3:", "db4:", "db5:", "db6:", "db7:", "db8:", "db9:", "db10:", "db11:", "db12:", "db13:", "db14:", "db15:"];
+
+/// One of the databases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Database(u8);
+
+impl Database {
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, Failure> {
+        let number = u8::try_from(integer(text).ok_or(NOT_INTEGER)?).ok().filter(|number| *number < DATABASES);
+        number.map(Self).ok_or(Failure::text("ERR DB index is out of range"))
+    }
+
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        (0..DATABASES).map(Self)
+    }
+
+    pub(crate) const fn number(self) -> u8 {
+        self.0
+    }
+
+    pub(crate) fn prefix(self) -> &'static str {
+        PREFIXES.get(usize::from(self.0)).copied().unwrap_or_default()
+    }
+
+    /// The text of a name's key.
+    pub(crate) fn text(self, name: &[u8]) -> Result<Cow<'_, str>, Failure> {
+        let limit = KEY_CHARS_MAX - self.prefix().len();
+        // A character has four bytes at most: a longer name is refused unread.
+        let text = (1..=limit * 4).contains(&name.len()).then(|| escape::to_text(name));
+        match text.filter(|text| text.len() <= limit || text.chars().count() <= limit) {
+            Some(text) if self.0 == 0 => Ok(text),
+            Some(text) => Ok([self.prefix(), &text].concat().into()),
+            None => Err(format!("ERR the key has {} bytes; a key has 1 to {limit} characters in this database", name.len()).into()),
+        }
+    }
+
+    pub(crate) fn key(self, name: &[u8]) -> Result<Key, Failure> {
+        Key::new(&self.text(name)?).map_err(|error| format!("ERR {error}").into())
+    }
+
+    /// The name of one of its keys.
+    pub(crate) fn name(self, key: &Key) -> Vec<u8> {
+        escape::to_bytes(key.as_str().strip_prefix(self.prefix()).unwrap_or_default())
+    }
+
+    /// The prefix by which a key in this database's range belongs elsewhere.
+    pub(crate) fn foreign_prefix(self, key: &Key) -> Option<&'static str> {
+        let may_be = self.0 == 0 && matches!(key.as_bytes(), [b'd', b'b', ..] | [b'p', b'u', ..]);
+        may_be.then(|| PREFIXES.into_iter().skip(1).chain([MESSAGES]).find(|prefix| key.as_str().starts_with(prefix))).flatten()
+    }
+}

@@ -1,0 +1,130 @@
+//! Errors of commands: Redis's own texts, and the one table from the service's refusals to the first words that clients act on.
+
+use std::borrow::Cow;
+
+use kvstore_service::{Reason, Refusal, RefusalClass, ServiceError, Unauthenticated, ViewError};
+
+use crate::reply::Reply;
+
+pub(crate) const SYNTAX: Failure = Failure::text("ERR syntax error");
+pub(crate) const NOT_INTEGER: Failure = Failure::text("ERR value is not an integer or out of range");
+pub(crate) const NOT_FLOAT: Failure = Failure::text("ERR value is not a valid float");
+pub(crate) const OVERFLOW: Failure = Failure::text("ERR increment or decrement would overflow");
+pub(crate) const NOT_FINITE: Failure = Failure::text("ERR increment would produce NaN or Infinity");
+pub(crate) const WRONG_TYPE: Failure = Failure::text("WRONGTYPE Operation against a key holding the wrong kind of value");
+pub(crate) const NO_AUTH: Failure = Failure::text("NOAUTH Authentication required.");
+pub(crate) const TOO_LONG: Failure = Failure::Limit("it has run for too long, and was undone");
+pub(crate) const REPLY_TOO_LARGE: Failure = Failure::Limit("the reply is too large; ask for less at a time");
+
+/// Why a command failed.
+#[derive(Debug, Clone)]
+pub(crate) enum Failure {
+    /// An error of the command itself, with its first word. The other commands of EXEC go on.
+    Text(Cow<'static, str>),
+    /// A limit that Redis does not have. Like a refusal, it undoes EXEC as a whole.
+    Limit(&'static str),
+    Refused(Box<ViewError>),
+}
+
+impl Failure {
+    pub(crate) const fn text(text: &'static str) -> Self {
+        Self::Text(Cow::Borrowed(text))
+    }
+
+    pub(crate) fn arity(name: &str) -> Self {
+        format!("ERR wrong number of arguments for '{name}' command").into()
+    }
+
+    pub(crate) fn unknown_subcommand(command: &str, name: &[u8]) -> Self {
+        format!("ERR unknown subcommand '{}'. Try {command} HELP.", shown(name)).into()
+    }
+
+    /// The error's text. A refusal is counted and logged by this.
+    pub(crate) fn into_text(self) -> String {
+        let error = match self {
+            Self::Text(text) => return text.into_owned(),
+            Self::Limit(text) => return format!("ERR {text}"),
+            Self::Refused(error) => *error,
+        };
+        match error {
+            ViewError::Service(ServiceError::Refused(pending)) => {
+                let refusal = pending.report();
+                format!("{} {} ({})", first_word(&refusal), refusal.detail().replace(IDEMPOTENCY_HINT, ""), refusal.reason.word())
+            }
+            ViewError::Service(ServiceError::RightsEnded) => NO_AUTH.into_text(),
+            ViewError::Service(error @ ServiceError::Forbidden { .. }) => format!("NOPERM {error}"),
+            error => format!("ERR {error}"),
+        }
+    }
+
+    pub(crate) fn into_reply(self) -> Reply {
+        Reply::Error(self.into_text().into())
+    }
+
+    /// Whether the same command may succeed later.
+    pub(crate) fn is_retryable(&self) -> bool {
+        matches!(self, Self::Refused(error) if matches!(&**error, ViewError::Service(error) if error.is_retryable()))
+    }
+
+    /// Whether the commands of a run that failed so may succeed one by one. Nothing was applied then.
+    pub(crate) fn is_about_the_whole_run(&self) -> bool {
+        let Self::Refused(error) = self else { return matches!(self, Self::Limit(_)) };
+        match &**error {
+            ViewError::Service(error) if error.is_retryable() => false,
+            ViewError::Service(ServiceError::Refused(pending)) => pending.clone().report().class == RefusalClass::NoSpace,
+            _ => true,
+        }
+    }
+}
+
+/// Advice that holds for HTTP alone.
+const IDEMPOTENCY_HINT: &str = ", or repeat it under its idempotency key";
+
+const fn first_word(refusal: &Refusal) -> &'static str {
+    match (refusal.class, refusal.reason) {
+        (RefusalClass::OutcomeUnknown, _) => "UNKNOWN",
+        (RefusalClass::NoSpace, _) => "OOM",
+        (_, Reason::DatabaseReadOnly | Reason::DataDamaged) => "READONLY",
+        (_, Reason::NoLeader | Reason::NoMajority | Reason::LeaderUnreachable | Reason::NodeBehind | Reason::NodeRemoved) => "CLUSTERDOWN",
+        _ => "TRYAGAIN",
+    }
+}
+
+/// A client's bytes within an error.
+pub(crate) fn shown(bytes: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(bytes.get(..128).unwrap_or(bytes))
+}
+
+impl From<String> for Failure {
+    fn from(text: String) -> Self {
+        Self::Text(text.into())
+    }
+}
+
+impl From<ViewError> for Failure {
+    fn from(error: ViewError) -> Self {
+        Self::Refused(Box::new(error))
+    }
+}
+
+impl From<ServiceError> for Failure {
+    fn from(error: ServiceError) -> Self {
+        ViewError::from(error).into()
+    }
+}
+
+impl From<Reason> for Failure {
+    fn from(reason: Reason) -> Self {
+        ServiceError::from(reason).into()
+    }
+}
+
+impl From<Unauthenticated> for Failure {
+    fn from(error: Unauthenticated) -> Self {
+        match error {
+            Unauthenticated::NoToken | Unauthenticated::Unknown => NO_AUTH,
+            Unauthenticated::Unread => Reason::TokensUnreadable.into(),
+            Unauthenticated::NotConfigured => format!("NOAUTH {error}").into(),
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Bytes as text and back, without loss: keys and JSON are Unicode, and Redis's names are bytes.
+//!
+//! NUL, and each byte that is no UTF-8, becomes the private-use character U+10FE00 plus its value. A name that has such a character
+//! is written so byte by byte.
+
+use std::borrow::Cow;
+
+const FIRST: u32 = 0x10_FE00;
+/// The first byte of those characters.
+const LEAD: u8 = 0xF4;
+
+pub(crate) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
+    if !bytes.iter().fold(false, |is_special, byte| is_special | (*byte == 0) | (*byte == LEAD))
+        && let Ok(text) = std::str::from_utf8(bytes)
+    {
+        return Cow::Borrowed(text);
+    }
+    let escaped = |byte: u8| char::from_u32(FIRST + u32::from(byte));
+    let mut text = String::with_capacity(bytes.len() + 16);
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            if character == '\0' || byte_of(character).is_some() {
+                text.extend(character.encode_utf8(&mut [0; 4]).bytes().filter_map(escaped));
+            } else {
+                text.push(character);
+            }
+        }
+        text.extend(chunk.invalid().iter().copied().filter_map(escaped));
+    }
+    Cow::Owned(text)
+}
+
+pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
+    if !text.as_bytes().contains(&LEAD) {
+        return text.into();
+    }
+    let mut bytes = Vec::with_capacity(text.len());
+    for character in text.chars() {
+        match byte_of(character) {
+            Some(byte) => bytes.push(byte),
+            None => bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+    }
+    bytes
+}
+
+fn byte_of(character: char) -> Option<u8> {
+    u8::try_from(u32::from(character).checked_sub(FIRST)?).ok().filter(|byte| *byte == 0 || !byte.is_ascii())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_bytes_come_back() {
+        let special = [0, b'a', 0x80, 0x8F, 0xB8, 0xBA, 0xBF, 0xC3, LEAD, 0xFF];
+        for number in 0..100_000_usize {
+            let bytes: Vec<u8> = (0..5).map(|place| special[number / 10_usize.pow(place) % 10]).collect();
+            let text = to_text(&bytes);
+            assert!(!text.contains('\0'), "{bytes:?}");
+            assert_eq!(to_bytes(&text), bytes);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Redis's glob patterns: `*`, `?`, `[a-z]`, `[^a]` and `\`, over bytes.
+
+use crate::{error::Failure, limits::PATTERN_BYTES_MAX};
+
+/// A pattern of a bounded length. Matching backtracks to the last `*` alone, so it is never exponential.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Glob<'a>(&'a [u8]);
+
+impl<'a> Glob<'a> {
+    pub(crate) const ALL: Self = Self(b"*");
+
+    pub(crate) fn new(pattern: &'a [u8]) -> Result<Self, Failure> {
+        if pattern.len() > PATTERN_BYTES_MAX {
+            return Err(format!("ERR a pattern has at most {PATTERN_BYTES_MAX} bytes").into());
+        }
+        Ok(Self(pattern))
+    }
+
+    /// The whole characters that all matches begin with.
+    pub(crate) fn prefix(self) -> String {
+        let (mut literal, mut rest) = (Vec::new(), self.0);
+        loop {
+            match rest {
+                [] | [b'*' | b'?' | b'[', ..] => break,
+                [b'\\', byte, after @ ..] | [byte, after @ ..] => {
+                    literal.push(*byte);
+                    rest = after;
+                }
+            }
+        }
+        literal.utf8_chunks().next().map_or("", |chunk| chunk.valid()).to_owned()
+    }
+
+    pub(crate) fn matches(self, mut name: &[u8]) -> bool {
+        let (mut pattern, mut last_star) = (self.0, None);
+        loop {
+            match (pattern, name) {
+                ([b'*'], _) | ([], []) => return true,
+                ([b'*', after @ ..], _) => {
+                    (pattern, last_star) = (after, Some((after, name)));
+                    continue;
+                }
+                (_, [byte, rest @ ..]) => {
+                    if let Some(after) = step(pattern, *byte) {
+                        (pattern, name) = (after, rest);
+                        continue;
+                    }
+                }
+                (_, []) => {}
+            }
+            let Some((after, [_, rest @ ..])) = last_star else { return false };
+            (pattern, name, last_star) = (after, rest, Some((after, rest)));
+        }
+    }
+}
+
+/// The rest of a pattern whose first element takes this byte.
+fn step(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+    let (is_negated, mut class) = match pattern {
+        [] => return None,
+        [b'?', after @ ..] => return Some(after),
+        [b'[', b'^', class @ ..] => (true, class),
+        [b'[', class @ ..] => (false, class),
+        [b'\\', literal, after @ ..] | [literal, after @ ..] => return (*literal == byte).then_some(after),
+    };
+    let mut is_member = false;
+    loop {
+        let (from, to, after) = match class {
+            [b'\\', one, after @ ..] => (one, one, after),
+            [] => return (is_member != is_negated).then_some(class),
+            [b']', after @ ..] => return (is_member != is_negated).then_some(after),
+            [from, b'-', to, after @ ..] => (from.min(to), from.max(to), after),
+            [one, after @ ..] => (one, one, after),
+        };
+        is_member |= (from..=to).contains(&&byte);
+        class = after;
+    }
+}

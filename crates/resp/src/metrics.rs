@@ -1,0 +1,38 @@
+//! Prometheus metrics of commands. Handles are kept, so that a command costs no look-up by name.
+
+use std::{sync::OnceLock, time::Duration};
+
+use metrics::{Counter, Histogram, Unit, counter, describe_counter, describe_histogram, histogram};
+
+use crate::command::Table;
+
+/// Made when first needed: most commands are never sent.
+#[derive(Default)]
+struct Handles {
+    name: &'static str,
+    succeeded: OnceLock<Counter>,
+    failed: OnceLock<Counter>,
+    duration: OnceLock<Histogram>,
+}
+
+/// The handles of each command by its place in the table; those of unknown commands come last.
+pub(crate) struct Metrics(Vec<Handles>);
+
+impl Metrics {
+    pub(crate) fn new(table: &Table) -> Self {
+        describe_counter!("kvstore_redis_commands_total", "Commands of Redis's protocol that were answered, by command and result.");
+        describe_histogram!("kvstore_redis_run_duration_seconds", Unit::Seconds, "Time for a run of pipelined commands, by its first one.");
+        Self(table.specs.iter().map(|spec| spec.name).chain(["unknown"]).map(|name| Handles { name, ..Handles::default() }).collect())
+    }
+
+    pub(crate) fn count(&self, place: usize, has_failed: bool, commands: usize) {
+        let Some(Handles { name, succeeded, failed, .. }) = self.0.get(place) else { return };
+        let (handle, result) = if has_failed { (failed, "error") } else { (succeeded, "ok") };
+        handle.get_or_init(|| counter!("kvstore_redis_commands_total", "command" => *name, "result" => result)).increment(commands as u64);
+    }
+
+    pub(crate) fn time(&self, place: usize, took: Duration) {
+        let Some(Handles { name, duration, .. }) = self.0.get(place) else { return };
+        duration.get_or_init(|| histogram!("kvstore_redis_run_duration_seconds", "command" => *name)).record(took.as_secs_f64());
+    }
+}

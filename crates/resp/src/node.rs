@@ -1,0 +1,55 @@
+//! `Node`: what the connections of a listener share.
+
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
+
+use bytes::Bytes;
+use kvstore_service::{Budget, Service, Transactions};
+use kvstore_types::Key;
+use parking_lot::Mutex;
+
+use crate::{
+    channels::Channels,
+    client::Client,
+    limits::{CURSORS_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX},
+    recent::Recent,
+};
+
+/// A compiled script.
+#[derive(Debug, Clone)]
+pub(crate) struct Script {
+    pub(crate) bytecode: Bytes,
+    /// Its first line has the flag `no-writes`.
+    pub(crate) is_read_only: bool,
+}
+
+pub(crate) struct Node {
+    pub(crate) service: Service,
+    pub(crate) transactions: Transactions,
+    pub(crate) channels: Arc<Channels>,
+    /// For what clients without a token send: it must not take the memory of those that have one.
+    pub(crate) anonymous_budget: Budget,
+    pub(crate) port: u16,
+    pub(crate) started_at: Instant,
+    /// A copy of each connection's settings, by its id.
+    pub(crate) clients: Mutex<BTreeMap<u64, Box<Client>>>,
+    /// The last key of each SCAN under way: clients take a cursor as a number, which can't hold a key.
+    pub(crate) cursors: Mutex<Recent<u64, Key>>,
+    /// By the SHA-1 of their texts.
+    pub(crate) scripts: Mutex<Recent<String, Script>>,
+}
+
+impl Node {
+    pub(crate) fn new(service: Service, port: u16) -> Self {
+        Self {
+            transactions: Transactions::new(service.clone()),
+            channels: Arc::default(),
+            anonymous_budget: Budget::new(service.budget().limit() / 8),
+            service,
+            port,
+            started_at: Instant::now(),
+            clients: Mutex::default(),
+            cursors: Mutex::new(Recent::new(CURSORS_MAX, usize::MAX)),
+            scripts: Mutex::new(Recent::new(SCRIPTS_MAX, SCRIPTS_BYTES_MAX)),
+        }
+    }
+}

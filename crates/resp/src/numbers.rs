@@ -1,0 +1,76 @@
+//! Numbers in arguments and values, read as strictly as Redis reads them.
+
+/// Decimals that INCRBYFLOAT keeps.
+const DECIMALS: usize = 17;
+
+/// A whole number of 64 bits in its one form: no `+`, no leading zero, no space.
+pub(crate) fn integer(text: &[u8]) -> Option<i64> {
+    let (sign, digits) = match text {
+        b"0" => return Some(0),
+        [b'-', digits @ ..] => (-1, digits),
+        digits => (1, digits),
+    };
+    if !matches!(digits.first(), Some(b'1'..=b'9')) {
+        return None;
+    }
+    digits.iter().try_fold(0_i64, |number, digit| {
+        number.checked_mul(10)?.checked_add(sign * i64::from(digit.is_ascii_digit().then(|| digit - b'0')?))
+    })
+}
+
+/// A number with a fraction.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Float {
+    binary: f64,
+    /// The same in fixed point, where it fits. Redis computes with 64 bits of mantissa, so that 0.1 + 0.2 is 0.3 there; a double's is not.
+    decimal: Option<i128>,
+}
+
+impl Float {
+    pub(crate) const ZERO: Self = Self { binary: 0.0, decimal: Some(0) };
+
+    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
+        let text = std::str::from_utf8(text).ok()?;
+        let binary = text.parse().ok().filter(|number: &f64| !number.is_nan())?;
+        Some(Self { binary, decimal: fixed_point(text) })
+    }
+
+    pub(crate) const fn is_finite(self) -> bool {
+        self.binary.is_finite()
+    }
+
+    /// The text of a sum; `None` where it is not finite.
+    pub(crate) fn plus(self, other: Self) -> Option<String> {
+        let text = match self.decimal.zip(other.decimal).and_then(|(a, b)| a.checked_add(b)) {
+            Some(sum) => {
+                let digits = format!("{:0width$}", sum.unsigned_abs(), width = DECIMALS + 1);
+                let (whole, fraction) = digits.split_at(digits.len() - DECIMALS);
+                format!("{}{whole}.{fraction}", if sum < 0 { "-" } else { "" })
+            }
+            None => format!("{:.DECIMALS$}", Some(self.binary + other.binary).filter(|sum| sum.is_finite())?),
+        };
+        let text = text.trim_end_matches('0').trim_end_matches('.');
+        Some(if text == "-0" { "0" } else { text }.to_owned())
+    }
+}
+
+fn fixed_point(text: &str) -> Option<i128> {
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let shift = exponent.parse::<isize>().ok()?.checked_add_unsigned(DECIMALS)?.checked_sub_unsigned(fraction.len())?;
+    format!("{whole}{fraction}").parse::<i128>().ok()?.checked_mul(10_i128.checked_pow(shift.try_into().ok()?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sums_are_decimal() {
+        for (a, b, sum) in
+            [("0.1", "0.2", "0.3"), ("5.0e3", "2.0e2", "5200"), ("-.5", ".25", "-0.25"), ("1", "-1", "0"), ("1", "1e-30", "1")]
+        {
+            assert_eq!(Float::parse(a.as_bytes()).unwrap().plus(Float::parse(b.as_bytes()).unwrap()).unwrap(), sum, "{a} + {b}");
+        }
+    }
+}

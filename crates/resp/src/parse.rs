@@ -1,0 +1,234 @@
+//! The request parser: arrays of byte strings, and inline commands. It goes on where the last bytes ended, and knows no command.
+
+use std::ops::Range;
+
+use crate::{limits::LINE_BYTES_MAX, numbers::integer};
+
+/// A length has a sign and 19 digits at most.
+const LENGTH_LINE_BYTES_MAX: usize = 24;
+
+/// What a command may have.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Bounds {
+    pub(crate) arguments: usize,
+    pub(crate) bytes: usize,
+}
+
+/// Bytes after which the connection can't go on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ProtocolError {
+    /// Redis's text.
+    Malformed(String),
+    /// A request of HTTP, which a web page can make a browser send: it gets no answer.
+    Http,
+}
+
+type Parsed<T> = Result<Option<T>, ProtocolError>;
+
+/// The parser of a connection.
+#[derive(Debug, Default)]
+pub(crate) struct Parser {
+    /// The arguments that have arrived of an incomplete command, counted from its first byte.
+    partial: Vec<Range<usize>>,
+    /// Where its next argument begins, and how many are missing.
+    resume: Option<(usize, usize)>,
+}
+
+impl Parser {
+    /// Parses the command that begins at `start`, appends its arguments, and gives its end; `None` where it is incomplete. An empty
+    /// command has no arguments. An inline command is unquoted in place.
+    pub(crate) fn next(&mut self, input: &mut [u8], start: usize, bounds: Bounds, arguments: &mut Vec<Range<usize>>) -> Parsed<usize> {
+        let command = input.get_mut(start..).unwrap_or_default();
+        let length = match command.first() {
+            None => None,
+            Some(b'*') => self.array(command, bounds)?,
+            Some(_) => inline(command, bounds, &mut self.partial)?,
+        };
+        if length.is_some() {
+            arguments.extend(self.partial.drain(..).map(|argument| start + argument.start..start + argument.end));
+        }
+        Ok(length.map(|length| start + length))
+    }
+
+    /// Frees its memory, between two commands.
+    pub(crate) fn shrink(&mut self) {
+        self.partial.shrink_to(4);
+    }
+
+    fn array(&mut self, input: &[u8], bounds: Bounds) -> Parsed<usize> {
+        let (mut at, mut missing) = match self.resume.take() {
+            Some(resume) => resume,
+            None => {
+                let Some((count, at)) = length(input, 1, "invalid multibulk length")? else { return Ok(None) };
+                (at, usize::try_from(count).unwrap_or(0))
+            }
+        };
+        if missing > bounds.arguments {
+            return Err(malformed(&format!("invalid multibulk length; a command has at most {} arguments here", bounds.arguments)));
+        }
+        while missing > 0 {
+            let Some(argument) = bulk(input, at, bounds)? else {
+                self.resume = Some((at, missing));
+                return Ok(None);
+            };
+            at = argument.end + 2;
+            missing -= 1;
+            self.partial.push(argument);
+        }
+        Ok(Some(at))
+    }
+}
+
+fn malformed(text: &str) -> ProtocolError {
+    ProtocolError::Malformed(format!("ERR Protocol error: {text}"))
+}
+
+/// The number that begins at `at`, and the end of its line.
+fn length(input: &[u8], at: usize, fault: &str) -> Parsed<(i64, usize)> {
+    let rest = input.get(at..).unwrap_or_default();
+    let Some(digits) = rest.iter().take(LENGTH_LINE_BYTES_MAX).position(|byte| *byte == b'\r') else {
+        return if rest.len() < LENGTH_LINE_BYTES_MAX { Ok(None) } else { Err(malformed(fault)) };
+    };
+    match (rest.get(..digits).and_then(integer), rest.get(digits + 1)) {
+        (Some(_), None) => Ok(None),
+        (Some(number), Some(b'\n')) => Ok(Some((number, at + digits + 2))),
+        _ => Err(malformed(fault)),
+    }
+}
+
+fn bulk(input: &[u8], at: usize, bounds: Bounds) -> Parsed<Range<usize>> {
+    match input.get(at) {
+        None => return Ok(None),
+        Some(b'$') => {}
+        Some(other) => return Err(malformed(&format!("expected '$', got '{}'", char::from(*other)))),
+    }
+    let Some((bytes, start)) = length(input, at + 1, "invalid bulk length")? else { return Ok(None) };
+    let end = start.saturating_add(usize::try_from(bytes).map_err(|_| malformed("invalid bulk length"))?);
+    if end > bounds.bytes {
+        return Err(malformed(&format!("invalid bulk length; a command has at most {} bytes here", bounds.bytes)));
+    }
+    match input.get(end..end + 2) {
+        None => Ok(None),
+        Some(b"\r\n") => Ok(Some(start..end)),
+        // Redis takes any two bytes, and so stores a value that its client counted wrongly.
+        Some(_) => Err(malformed("invalid bulk length; the value does not end there")),
+    }
+}
+
+fn inline(input: &mut [u8], bounds: Bounds, arguments: &mut Vec<Range<usize>>) -> Parsed<usize> {
+    let limit = LINE_BYTES_MAX.min(bounds.bytes);
+    let Some(end) = memchr::memchr(b'\n', input.get(..limit).unwrap_or(input)) else {
+        return if input.len() < limit { Ok(None) } else { Err(malformed("too big inline request")) };
+    };
+    let words = split(input.get(..end).unwrap_or_default().trim_ascii_end())?;
+    // Words are never longer than their quoted form.
+    let mut at = 0;
+    for word in words {
+        input.iter_mut().skip(at).zip(&word).for_each(|(place, byte)| *place = *byte);
+        arguments.push(at..at + word.len());
+        at += word.len();
+    }
+    Ok(Some(end + 1))
+}
+
+/// The words of a line, with the quotes and escapes of `redis-cli`.
+fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
+    let name = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    if line.ends_with(b" HTTP/1.1")
+        || line.ends_with(b" HTTP/1.0")
+        || name.eq_ignore_ascii_case(b"post")
+        || name.eq_ignore_ascii_case(b"host:")
+    {
+        return Err(ProtocolError::Http);
+    }
+    let (mut words, mut rest) = (Vec::new(), line.trim_ascii_start());
+    while !rest.is_empty() {
+        let (word, after) = word(rest).ok_or_else(|| malformed("unbalanced quotes in request"))?;
+        words.push(word);
+        rest = after.trim_ascii_start();
+    }
+    Ok(words)
+}
+
+fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let hex = |digit: &u8| char::from(*digit).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
+    let (mut word, mut quote) = (Vec::new(), None);
+    loop {
+        let (byte, after) = match (quote, rest) {
+            (None, []) => return Some((word, rest)),
+            (None, [space, ..]) if space.is_ascii_whitespace() => return Some((word, rest)),
+            (None, [opening @ (b'"' | b'\''), after @ ..]) => {
+                (quote, rest) = (Some(*opening), after);
+                continue;
+            }
+            (Some(_), []) => return None,
+            (Some(opening), [closing, after @ ..]) if opening == *closing => {
+                return after.first().is_none_or(u8::is_ascii_whitespace).then_some((word, after));
+            }
+            (Some(b'"'), [b'\\', b'x', high, low, after @ ..]) if hex(high).and(hex(low)).is_some() => (hex(high)? << 4 | hex(low)?, after),
+            (Some(b'"'), [b'\\', escaped, after @ ..]) => match escaped {
+                b'n' => (b'\n', after),
+                b'r' => (b'\r', after),
+                b't' => (b'\t', after),
+                b'b' => (8, after),
+                b'a' => (7, after),
+                other => (*other, after),
+            },
+            (Some(b'\''), [b'\\', b'\'', after @ ..]) => (b'\'', after),
+            (_, [byte, after @ ..]) => (*byte, after),
+        };
+        word.push(byte);
+        rest = after;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{Rng, SeedableRng, rngs::StdRng};
+
+    use super::*;
+
+    /// The commands of an input that arrives in pieces, and its fault.
+    fn parse(input: &[u8], piece: usize) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
+        let (mut parser, mut buffer, mut start, mut commands) = (Parser::default(), Vec::new(), 0, Vec::new());
+        for piece in input.chunks(piece) {
+            buffer.extend_from_slice(piece);
+            loop {
+                let mut arguments = Vec::new();
+                match parser.next(&mut buffer, start, Bounds { arguments: 5, bytes: 100 }, &mut arguments) {
+                    Ok(Some(end)) => start = end,
+                    Ok(None) => break,
+                    Err(error) => return (commands, Some(error)),
+                }
+                commands.push(arguments.into_iter().map(|argument| buffer[argument].to_vec()).collect());
+            }
+        }
+        (commands, None)
+    }
+
+    const SAMPLE: &[u8] = b"*2\r\n$3\r\nGET\r\n$2\r\n\r\n\r\n*0\r\nset \"a \\x41\\n\" 'it\\'s' \"\"\r\n\n*1\r\n$0\r\n\r\n";
+
+    #[test]
+    fn commands_are_the_same_wherever_they_are_cut() {
+        let expected: [&[&[u8]]; 5] = [&[b"GET", b"\r\n"], &[], &[b"set", b"a A\n", b"it's", b""], &[], &[b""]];
+        for piece in 1..=SAMPLE.len() {
+            let (commands, fault) = parse(SAMPLE, piece);
+            assert_eq!(fault, None, "pieces of {piece}");
+            assert_eq!(commands, expected, "pieces of {piece}");
+        }
+    }
+
+    #[test]
+    fn damaged_input_gives_the_same_result_in_pieces_as_in_one() {
+        let mut random = StdRng::seed_from_u64(1);
+        let alphabet = b"*$\r\n-019 \"'\\x\xff";
+        for _ in 0..20_000 {
+            let mut input = SAMPLE.to_vec();
+            for _ in 0..random.random_range(1..4) {
+                let (at, byte) = (random.random_range(0..input.len()), alphabet[random.random_range(0..alphabet.len())]);
+                if random.random() { input[at] = byte } else { input.insert(at, byte) }
+            }
+            assert_eq!(parse(&input, random.random_range(1..8)), parse(&input, input.len()), "{}", input.escape_ascii());
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Replies, and their forms in RESP2 and RESP3. It knows no socket.
+
+use bytes::Bytes;
+
+/// The version of the protocol that a connection speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Version {
+    #[default]
+    Resp2 = 2,
+    Resp3 = 3,
+}
+
+/// What a command answers.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Reply {
+    Status(Bytes),
+    /// With its first word, by which clients tell errors apart.
+    Error(Bytes),
+    Integer(i64),
+    Double(f64),
+    Bulk(Bytes),
+    /// Lines for people.
+    Text(Bytes),
+    Null,
+    NullArray,
+    Array(Vec<Self>),
+    Set(Vec<Self>),
+    /// Names and values in turn.
+    Map(Vec<Self>),
+    Push(Vec<Self>),
+}
+
+/// What follows the head of a reply.
+pub(crate) enum Body {
+    Nothing,
+    /// These bytes, and the end of a line.
+    Bytes(Bytes),
+    Elements(Vec<Reply>),
+}
+
+impl Reply {
+    pub(crate) const OK: Self = Self::status("OK");
+
+    pub(crate) const fn status(text: &'static str) -> Self {
+        Self::Status(Bytes::from_static(text.as_bytes()))
+    }
+
+    pub(crate) fn bulk(bytes: impl Into<Bytes>) -> Self {
+        Self::Bulk(bytes.into())
+    }
+
+    pub(crate) fn count(count: usize) -> Self {
+        Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
+    }
+
+    pub(crate) fn map<const N: usize>(pairs: [(&'static str, Self); N]) -> Self {
+        Self::Map(pairs.into_iter().flat_map(|(name, value)| [Self::bulk(name), value]).collect())
+    }
+
+    /// The memory that it keeps, about.
+    pub(crate) fn weight(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Status(bytes) | Self::Error(bytes) | Self::Bulk(bytes) | Self::Text(bytes) => bytes.len(),
+                Self::Array(all) | Self::Set(all) | Self::Map(all) | Self::Push(all) => all.iter().map(Self::weight).sum(),
+                Self::Integer(_) | Self::Double(_) | Self::Null | Self::NullArray => 0,
+            }
+    }
+
+    /// Appends its head. The rest is left to the caller, which can send in between.
+    pub(crate) fn write_head(self, out: &mut Vec<u8>, version: Version) -> Body {
+        let is_resp3 = version == Version::Resp3;
+        let (kind, count, elements) = match self {
+            Self::Status(text) => return write_line(out, b'+', &text),
+            Self::Error(text) => return write_line(out, b'-', &text),
+            Self::Integer(number) => return write_line(out, b':', itoa::Buffer::new().format(number).as_bytes()),
+            Self::Double(number) if is_resp3 => return write_line(out, b',', number.to_string().to_lowercase().as_bytes()),
+            Self::Double(number) => return Self::bulk(number.to_string().to_lowercase()).write_head(out, version),
+            Self::Null | Self::NullArray if is_resp3 => return write_line(out, b'_', b""),
+            Self::Null => return write_line(out, b'$', b"-1"),
+            Self::NullArray => return write_line(out, b'*', b"-1"),
+            Self::Text(bytes) if is_resp3 => {
+                write_length(out, b'=', bytes.len() + 4);
+                out.extend_from_slice(b"txt:");
+                return Body::Bytes(bytes);
+            }
+            Self::Bulk(bytes) | Self::Text(bytes) => {
+                write_length(out, b'$', bytes.len());
+                return Body::Bytes(bytes);
+            }
+            Self::Set(all) if is_resp3 => (b'~', all.len(), all),
+            Self::Map(all) if is_resp3 => (b'%', all.len() / 2, all),
+            Self::Push(all) if is_resp3 => (b'>', all.len(), all),
+            Self::Array(all) | Self::Set(all) | Self::Map(all) | Self::Push(all) => (b'*', all.len(), all),
+        };
+        write_length(out, kind, count);
+        Body::Elements(elements)
+    }
+}
+
+impl From<bool> for Reply {
+    fn from(is_so: bool) -> Self {
+        Self::Integer(is_so.into())
+    }
+}
+
+impl From<Option<Bytes>> for Reply {
+    fn from(bytes: Option<Bytes>) -> Self {
+        bytes.map_or(Self::Null, Self::Bulk)
+    }
+}
+
+/// Appends a value, or its absence, without a `Reply`.
+pub(crate) fn write_value(out: &mut Vec<u8>, value: Option<&Bytes>, version: Version) {
+    let Some(value) = value else {
+        Reply::Null.write_head(out, version);
+        return;
+    };
+    write_length(out, b'$', value.len());
+    out.extend_from_slice(value);
+    out.extend_from_slice(b"\r\n");
+}
+
+fn write_length(out: &mut Vec<u8>, kind: u8, length: usize) {
+    out.push(kind);
+    out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+/// A line break in the text, which may be a client's own, would begin another reply.
+fn write_line(out: &mut Vec<u8>, kind: u8, text: &[u8]) -> Body {
+    out.push(kind);
+    out.extend(text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));
+    out.extend_from_slice(b"\r\n");
+    Body::Nothing
+}

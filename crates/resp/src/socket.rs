@@ -1,0 +1,165 @@
+//! A connection's socket with its buffers, which exist only while there is something in them. It knows replies, and no command.
+
+use std::{
+    future::poll_fn,
+    io,
+    mem::MaybeUninit,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use bytes::BytesMut;
+use kvstore_net::{Seat, Stream};
+use kvstore_service::{Budget, Reservation};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::Instant,
+};
+
+use crate::{
+    limits::{RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT, TURN_BYTES_MAX},
+    reply::{Body, Reply, Version},
+};
+
+/// How often received bytes are held at most: the buffer doubles as it grows, and a value is copied once on its way to the disk.
+const COPIES: u64 = 2;
+
+pub(crate) struct Socket {
+    pub(crate) stream: Stream,
+    seat: Arc<Seat>,
+    /// What has come and is not parsed yet.
+    pub(crate) input: BytesMut,
+    pub(crate) output: Vec<u8>,
+    /// Bytes that have come since the turn began, and before it without being answered; and their share of the budget.
+    received: usize,
+    share: Reservation,
+    /// How much is received while the client does not read. Many send a whole pipeline first.
+    read_ahead_bytes: usize,
+}
+
+impl Socket {
+    pub(crate) fn new(stream: Stream, seat: Arc<Seat>, budget: &Budget) -> Self {
+        Self { stream, seat, input: BytesMut::new(), output: Vec::new(), received: 0, share: budget.nothing(), read_ahead_bytes: 0 }
+    }
+
+    /// Takes its memory from another budget from now on, and reads ahead so far.
+    pub(crate) fn trust(&mut self, budget: &Budget, read_ahead_bytes: usize) {
+        if self.read_ahead_bytes != read_ahead_bytes {
+            (self.share, self.read_ahead_bytes) = (budget.nothing(), read_ahead_bytes);
+        }
+    }
+
+    /// Receives more, up to what a turn takes. Fails with `OutOfMemory` where the budget has no room, and with `UnexpectedEof` at the end.
+    pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let (before, mut read) = (self.input.len(), ready!(self.poll_read(cx))?);
+        while read == RECEIVE_BYTES && self.input.len() - before < TURN_BYTES_MAX {
+            // An error comes again once what has come is answered.
+            let Poll::Ready(Ok(more)) = self.poll_read(cx) else { break };
+            read = more;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.received > RECEIVE_BYTES && !self.share.set((self.received + RECEIVE_BYTES) as u64 * COPIES) {
+            return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+        }
+        let mut space = [MaybeUninit::uninit(); RECEIVE_BYTES];
+        let mut buffer = ReadBuf::uninit(&mut space);
+        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
+        self.input.extend_from_slice(buffer.filled());
+        self.received += buffer.filled().len();
+        Poll::Ready(if buffer.filled().is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(buffer.filled().len()) })
+    }
+
+    /// Sends what is left of a turn, and frees its memory.
+    pub(crate) async fn end_turn(&mut self) -> io::Result<()> {
+        self.flush().await?;
+        self.output = Vec::new();
+        if self.input.len() <= RECEIVE_BYTES {
+            // The rest would keep the whole of a large buffer.
+            self.input = BytesMut::from(&*self.input);
+            self.received = self.input.len();
+            let _ = self.share.set(0);
+        } else if self.input.len() < self.received / 2 {
+            self.input = BytesMut::from(&*self.input);
+            self.received = self.input.len();
+            let _ = self.share.set(self.share.bytes().min(self.received as u64 * COPIES));
+        }
+        Ok(())
+    }
+
+    pub(crate) const fn is_full(&self) -> bool {
+        self.output.len() >= SEND_BYTES
+    }
+
+    /// Appends a reply, and sends whenever enough has gathered.
+    pub(crate) async fn send(&mut self, reply: Reply, version: Version) -> io::Result<()> {
+        let (mut next, mut open) = (Some(reply), Vec::new());
+        loop {
+            match next.map(|reply| reply.write_head(&mut self.output, version)) {
+                Some(Body::Nothing) => {}
+                Some(Body::Elements(elements)) => open.push(elements.into_iter()),
+                Some(Body::Bytes(bytes)) => {
+                    if bytes.len() < SEND_BYTES {
+                        self.output.extend_from_slice(&bytes);
+                    } else {
+                        self.flush().await?;
+                        self.write(&bytes).await?;
+                    }
+                    self.output.extend_from_slice(b"\r\n");
+                }
+                None => drop(open.pop()),
+            }
+            if self.is_full() {
+                self.flush().await?;
+            }
+            let Some(innermost) = open.last_mut() else { return Ok(()) };
+            next = innermost.next();
+        }
+    }
+
+    pub(crate) async fn flush(&mut self) -> io::Result<()> {
+        if !self.output.is_empty() {
+            let output = std::mem::take(&mut self.output);
+            self.write(&output).await?;
+            self.output = output;
+            self.output.clear();
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        if let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(self.poll_write(cx, &mut bytes))).await {
+            return done;
+        }
+        let mut timeout = pin!(tokio::time::sleep(SEND_TIMEOUT));
+        let done = poll_fn(|cx| {
+            let before = (bytes.len(), self.received);
+            if let Poll::Ready(done) = self.poll_write(cx, &mut bytes) {
+                return Poll::Ready(done);
+            }
+            while self.input.len() < self.read_ahead_bytes && matches!(self.poll_receive(cx), Poll::Ready(Ok(()))) {}
+            if before != (bytes.len(), self.received) {
+                self.seat.goes_on();
+                timeout.as_mut().reset(Instant::now() + SEND_TIMEOUT);
+            }
+            self.seat.waits_for_client();
+            timeout.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        })
+        .await;
+        self.seat.goes_on();
+        done
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &mut &[u8]) -> Poll<io::Result<()>> {
+        while !bytes.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, bytes))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => *bytes = bytes.get(written..).unwrap_or_default(),
+            }
+        }
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+}

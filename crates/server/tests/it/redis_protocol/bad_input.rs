@@ -1,0 +1,131 @@
+//! Bad input: each gets Redis's error where there is one, loses nothing and stops no other client.
+
+use super::wire::{Reply, Wire, begins, encode, port, start, words};
+use crate::running::{Server, expect_exit, kvstore, run, text};
+
+#[test]
+fn what_is_not_the_protocol_ends_its_connection_after_the_replies_before_it() {
+    let (server, _dir) = start(&[]);
+    let endless = vec![b'a'; 70_000];
+    let inputs: [(&[u8], &str); 9] = [
+        (b"*x\r\n", "-ERR Protocol error: invalid multibulk length"),
+        (b"*1\r\n$x\r\n", "-ERR Protocol error: invalid bulk length"),
+        (b"*1\r\n$-1\r\n", "-ERR Protocol error: invalid bulk length"),
+        (b"*1\r\n$2147483648\r\n", "-ERR Protocol error: invalid bulk length"),
+        (b"*2147483647\r\n", "-ERR Protocol error: invalid multibulk length"),
+        (b"*1\r\n:1\r\n", "-ERR Protocol error: expected '$', got ':'"),
+        (b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\n\xc3\xa9\r\n", "-ERR Protocol error: invalid bulk length"),
+        (b"SET k \"open\r\n", "-ERR Protocol error: unbalanced quotes in request"),
+        (&endless, "-ERR Protocol error: too big inline request"),
+    ];
+    for (input, error) in inputs {
+        let mut wire = Wire::to(&server);
+        wire.send(&[b"INCR n\r\n", input].concat()).expect("sent");
+        begins(&wire.next(), ":");
+        begins(&wire.rest(), error);
+    }
+    for request in ["POST / HTTP/1.1\r\nHost: a\r\n\r\nSET k page\r\n", "GET /k HTTP/1.1\r\n\r\n", "Host: a\r\nSET k page\r\n"] {
+        let mut wire = Wire::to(&server);
+        wire.send(request.as_bytes()).expect("sent");
+        assert_eq!(wire.rest(), "", "{request}");
+    }
+    assert_eq!(Wire::to(&server).ask("GET n; GET k"), "9; nil");
+    server.stop();
+}
+
+#[test]
+fn commands_are_taken_a_byte_at_a_time() {
+    let (server, _dir) = start(&[]);
+    let (mut wire, mut other) = (Wire::to(&server), Wire::to(&server));
+    for byte in [encode(&[words("SET k value"), words("APPEND k s")]), b"get 'k'\r\nQUIT\nSET k late\n".to_vec()].concat() {
+        // The server may close after QUIT.
+        let _ = wire.send(&[byte]);
+        assert_eq!(other.ask("PING"), "+PONG");
+    }
+    assert_eq!(wire.rest(), "+OK\r\n:6\r\n$6\r\nvalues\r\n+OK\r\n");
+    assert_eq!(other.ask("GET k"), "values");
+}
+
+#[test]
+fn a_million_commands_without_a_read_stop_no_other_client_and_are_all_answered() {
+    let (server, _dir) = start(&[]);
+    let (mut wire, mut other) = (Wire::to(&server), Wire::to(&server));
+    let value = "v".repeat(100);
+    wire.ask(&format!("SET k {value}"));
+    wire.send(&encode(&[words("GET k")]).repeat(1_000_000)).expect("the server reads while its replies wait");
+    assert_eq!(other.ask("SET other 1; GET other"), "+OK; 1");
+    wire.send(b"QUIT\r\n").expect("sent");
+    assert!(wire.rest() == format!("$100\r\n{value}\r\n").repeat(1_000_000) + "+OK\r\n", "replies are missing");
+}
+
+#[test]
+fn keys_and_values_past_their_limits_are_refused_one_by_one() {
+    let (server, _dir) = start(&["--max-value-bytes", "200000"]);
+    let mut wire = Wire::to(&server);
+    let (longest, too_long, large) = ("é".repeat(255), "k".repeat(256), "v".repeat(200_000));
+    let refused = "-ERR the key has 256 bytes; a key has 1 to 255 characters in this database";
+    assert_eq!(wire.ask(&format!("SET {longest} 1; SET {too_long} 1; MSET a 1 {too_long} 2")), format!("+OK; {refused}; {refused}"));
+    assert_eq!(wire.ask(&format!("GET {longest}; GET {too_long}; GET a")), format!("1; {refused}; nil"));
+    begins(&wire.call(&[b"SET", b"", b"1"]).to_string(), "-ERR the key has 0 bytes");
+    let replies = wire.ask(&format!("SET a 1; SET b {large}v; SET c {large}"));
+    assert_eq!(replies, "+OK; -ERR the value has 200001 bytes; the limit is 200000 (max_value_bytes); +OK");
+    assert!(wire.ask("GET a; GET c; GET b; MGET c a") == format!("1; {large}; nil; [{large} 1]"));
+    begins(&wire.ask("SETRANGE a 9000000000000 x"), "-ERR string exceeds maximum allowed size");
+    begins(&wire.ask("SCAN 12345"), "-ERR invalid cursor");
+    begins(&wire.ask("LPUSH list a"), "-ERR unknown command 'LPUSH'");
+
+    let names = |count: usize| (0..count).map(|number| format!("many:{number}").into_bytes());
+    let mset = [b"MSET".to_vec()].into_iter().chain(names(10_000).flat_map(|name| [name, b"1".into()])).collect();
+    let [mget, too_many, del] =
+        [("MGET", 2_500), ("DEL", 10_001), ("DEL", 10_000)].map(|(name, count)| [words(name), names(count).collect()].concat());
+    let replies = wire.pipeline(&[mset, mget, too_many, del]).expect("replies");
+    let ones = Reply::List('*', vec![Reply::Bulk(b"1".into()); 2_500]).to_string();
+    assert_eq!(
+        replies.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        ["+OK", &ones, "-ERR a transaction takes at most 10000 keys", ":10000"]
+    );
+}
+
+#[test]
+fn a_full_disk_refuses_writes_with_oom_and_takes_deletes() {
+    let (server, dir) = start(&[]);
+    assert_eq!(Wire::to(&server).ask("MSET a 1 b 2"), "+OK");
+    server.stop();
+    let server = Server::start(&dir.path().join("data"), &["--redis-listen", ":0", "--free-space-floor-mb", "1000000000"]);
+    let mut wire = Wire::to(&server);
+    let replies =
+        wire.pipeline(&["SET c 1", "DEL a", "INCR b", "MULTI", "DEL b", "SET c 1", "EXEC", "MGET a b c"].map(words)).expect("replies");
+    let firsts: Vec<_> =
+        replies.iter().map(|reply| reply.to_string().replace("-OOM ", "-OOM\n").lines().take(1).collect::<String>()).collect();
+    assert_eq!(firsts, ["-OOM", ":1", "-OOM", "+OK", "+QUEUED", "+QUEUED", "-OOM", "[nil 2 nil]"]);
+    assert_eq!(wire.ask("FLUSHDB; DBSIZE"), "+OK; :0");
+}
+
+#[test]
+fn the_listener_needs_a_token_off_loopback_and_a_free_address() {
+    let (server, dir) = start(&[]);
+    let serve = |address: &str| {
+        let mut command = kvstore(&["serve", "--listen", ":0", "--redis-listen", address, "--data-dir"]);
+        command.arg(dir.path().join("other"));
+        run(command, b"")
+    };
+    let exposed = serve("0.0.0.0:0");
+    assert!(!exposed.status.success() && text(&exposed.stderr).contains("without a token"), "{}", text(&exposed.stderr));
+    let taken = serve(&format!(":{}", port(&server)));
+    expect_exit(&taken, 6);
+    assert!(text(&taken.stderr).contains("--redis-listen"), "{}", text(&taken.stderr));
+}
+
+#[test]
+fn idle_connections_give_way_and_subscribers_do_not() {
+    let (server, _dir) = start(&["--max-connections", "2"]);
+    let (mut subscriber, mut idle) = (Wire::to(&server), Wire::to(&server));
+    assert_eq!((subscriber.ask("SUBSCRIBE news"), idle.ask("PING")), ("[subscribe news :1]".into(), "+PONG".into()));
+    // The first may come before the idle one has noted that it is idle.
+    let mut newcomer = None;
+    crate::running::eventually("a newcomer gets a place", || newcomer.insert(Wire::to(&server)).ask("PING") == "+PONG");
+    assert_eq!(idle.rest(), "");
+    assert_eq!(newcomer.expect("one").ask("PUBLISH news hi"), ":1");
+    assert_eq!(subscriber.next(), "[message news hi]");
+    server.stop();
+}

@@ -1,0 +1,149 @@
+//! Differential tests: the same commands go to this server and to a real Redis, and the replies are compared.
+
+use std::collections::BTreeMap;
+
+use kvstore_testkit::Redis;
+
+use super::{
+    generator::Generator,
+    wire::{Reply, Wire, Words, port, start, words},
+};
+
+/// How far apart the two servers may have got a duration.
+const SKEW_SECONDS_MAX: i64 = 400;
+/// From here on the generator's times are absolute, and so exact.
+const ABSOLUTE_SECONDS_MIN: i64 = 4_000_000_000;
+
+fn name(command: &Words) -> String {
+    let word = |index: usize| String::from_utf8_lossy(command.get(index).map_or(&[], Vec::as_slice)).into_owned();
+    if word(0).starts_with("EVAL") { word(3) } else { word(0) }
+}
+
+fn is_same(name: &str, ours: &Reply, theirs: &Reply) -> bool {
+    match (name, ours, theirs) {
+        ("TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME", Reply::Line(':', ours), Reply::Line(':', theirs)) if !theirs.starts_with('-') => {
+            let (ours, theirs): (i64, i64) = (ours.parse().expect("a number"), theirs.parse().expect("a number"));
+            let unit = if name.starts_with('P') { 1_000 } else { 1 };
+            ours == theirs || (theirs < ABSOLUTE_SECONDS_MIN * unit && (ours - theirs).abs() < SKEW_SECONDS_MAX * unit)
+        }
+        // 2^63 as a script's result, which Redis casts as its processor does.
+        ("INCR" | "DECR" | "INCRBY" | "DECRBY" | "HINCRBY", Reply::Line(':', ours), Reply::Line(':', theirs)) => {
+            ours == theirs || (ours.parse(), theirs.parse()) == (Ok(i64::MAX), Ok(i64::MIN))
+        }
+        (_, Reply::List(our_kind, ours), Reply::List(their_kind, theirs)) => {
+            let (mut ours, mut theirs) = (ours.clone(), theirs.clone());
+            if matches!(name, "KEYS" | "SCAN") && ours.iter().all(|name| matches!(name, Reply::Bulk(_))) {
+                ours.sort();
+                theirs.sort();
+            }
+            our_kind == their_kind && ours.len() == theirs.len() && ours.iter().zip(&theirs).all(|(a, b)| is_same(name, a, b))
+        }
+        _ => ours == theirs,
+    }
+}
+
+/// Sends so many random commands, in pipelines of random lengths, and asserts that no reply differs.
+pub(super) fn compare(our_port: u16, version: &str, seed: u64, commands: usize) {
+    compare_without(our_port, version, seed, commands, None);
+}
+
+/// The same without a command that the backend lacks.
+pub(super) fn compare_without(our_port: u16, version: &str, seed: u64, commands: usize, lacking: Option<&str>) {
+    let redis = Redis::start(&[]).expect("Redis");
+    let (mut ours, mut theirs, mut generator) = (Wire::at(our_port), Wire::at(redis.port()), Generator::new(seed));
+    let reset = format!("HELLO {version}; DISCARD; SELECT 0; FLUSHALL");
+    let (mut sent, mut queued, mut differences) = (0, Vec::new(), BTreeMap::new());
+    let mut is_diverged = true;
+    for round in 0.. {
+        if sent >= commands {
+            break;
+        }
+        if std::mem::take(&mut is_diverged) {
+            let _ = (ours.ask(&reset), theirs.ask(&reset));
+        }
+        let pipeline: Vec<Words> =
+            (0..=round % 60).flat_map(|_| generator.step()).filter(|command| Some(&*name(command)) != lacking).collect();
+        let replies = ours.pipeline(&pipeline).expect("our replies").into_iter().zip(theirs.pipeline(&pipeline).expect("Redis's replies"));
+        sent += pipeline.len();
+        for (command, (ours, theirs)) in pipeline.iter().zip(replies) {
+            let pairs = match (command.first().map(Vec::as_slice), ours, theirs) {
+                (Some(b"EXEC"), Reply::List(_, ours), Reply::List(_, theirs)) if ours.len() == theirs.len() => {
+                    queued.drain(..).zip(ours.into_iter().zip(theirs)).collect()
+                }
+                (first, ours, theirs) => {
+                    if first == Some(b"MULTI") {
+                        queued.clear();
+                    }
+                    queued.extend((theirs.to_string() == "+QUEUED").then(|| command.clone()));
+                    vec![(command.clone(), (ours, theirs))]
+                }
+            };
+            if let Some((command, (ours, theirs))) = pairs.iter().find(|(command, (ours, theirs))| !is_same(&name(command), ours, theirs)) {
+                let shown: Vec<_> = command.iter().map(|word| word.escape_ascii().to_string()).collect();
+                differences.entry(name(command)).or_insert_with(|| format!("{shown:?}: {ours:?}, Redis {theirs:?}"));
+                is_diverged = true;
+                break;
+            }
+        }
+    }
+    assert!(differences.is_empty(), "with the seed {seed}:\n{}", differences.into_values().collect::<Vec<_>>().join("\n"));
+}
+
+#[test]
+fn random_commands_are_answered_as_redis_answers_them_in_resp2() {
+    let (server, _dir) = start(&[]);
+    compare(port(&server), "2", 1, 50_000);
+}
+
+#[test]
+fn random_commands_are_answered_as_redis_answers_them_in_resp3() {
+    let (server, _dir) = start(&[]);
+    compare(port(&server), "3", 2, 50_000);
+}
+
+/// Each line is a pipeline. A `+` marks a command with one more reply.
+const CONVERSATIONS: &[&str] = &[
+    "SUBSCRIBE+ a b; PSUBSCRIBE a*; PING; PING x; GET k; SUBSCRIBE a; UNSUBSCRIBE a; UNSUBSCRIBE; PUNSUBSCRIBE x; PUNSUBSCRIBE; UNSUBSCRIBE; PING",
+    "MULTI; MULTI; WATCH a; SET a 1; EXEC; MULTI; EXEC x; EXEC; MULTI; RESET; EXEC",
+    "SET a 1 PXAT 5; EXISTS a; SET a 1; GETEX a EXAT 5; EXISTS a; SET a 1; SET a 2 EXAT 5 GET; GET a",
+    "MULTI; SET r 1; RANDOMKEY; FLUSHDB; RANDOMKEY; DBSIZE; EXEC",
+    "HELLO 4; HELLO x; HELLO 3 SETNAME; HELLO 3 AUTH nobody x; AUTH x; AUTH default x; AUTH a b c; CLUSTER NODES",
+    "SCRIPT LOAD return(1); SCRIPT EXISTS 00 ff; EVALSHA 00 0; EVAL return(1) 2 a; EVAL return(1) -1; EVAL return(1) x; SCRIPT FLUSH now",
+    "COMMAND GETKEYS MSET a 1 b 2; COMMAND GETKEYS EVAL x 1 k v; COMMAND GETKEYS PING x; COMMAND LIST FILTERBY PATTERN hsetn*",
+];
+
+const SCRIPTS: &[&str] = &[
+    "return {1, 2.9, -2.9, 'a', true, false, {1, {2}}, nil, 9}",
+    "return {redis.status_reply('fine'), redis.error_reply('MY error'), redis.error_reply('word'), {err = 'x'}, {double = 1.5}, {map = {a = 1}}}",
+    "return redis.sha1hex('a') .. redis.sha1hex(1)",
+    "redis.call('SET', 'n', 1700000000123) return {redis.call('GET', 'n'), redis.call('INCRBY', 'n', 2^40), tostring(1700000000123), 10 / 2 .. ''}",
+    "return cjson.encode({1, 'a/\\n', {b = cjson.null}, {}, true, 1.5})",
+    "local t = cjson.decode('{\"a\": [1, \"\\\\u00e9\", null], \"b\": 2.5}') return {t.a[1], t.a[2], t.a[3] == cjson.null, t.b * 2}",
+    "return nothing",
+    "error('mine')",
+    "return redis.call()",
+    "return redis.pcall('GET', {})",
+    "return redis.call('EVAL', 'return 1', 0)",
+    "redis.replicate_commands() return {#redis.call('TIME'), string.format('%d %.2f', 3, 0.5), math.floor(7 / 2), table.getn({1})}",
+];
+
+#[test]
+fn conversations_and_scripts_are_answered_as_redis_answers_them() {
+    let ((server, _dir), redis) = (start(&[]), Redis::start(&[]).expect("Redis"));
+    let mut differences = Vec::new();
+    for version in ["HELLO 2", "HELLO 3"] {
+        let scripts = SCRIPTS.iter().map(|script| (vec![vec![b"EVAL".to_vec(), script.as_bytes().into(), b"0".into()]], 0));
+        let lines = CONVERSATIONS.iter().map(|line| (line.replace('+', "").split("; ").map(words).collect(), line.matches('+').count()));
+        for (commands, more) in lines.chain(scripts) {
+            let [ours, theirs] = [port(&server), redis.port()].map(|port| {
+                let mut wire = Wire::at(port);
+                wire.ask(&format!("{version}; FLUSHALL"));
+                let mut replies = wire.pipeline(&commands).expect("replies");
+                replies.extend((0..more).map(|_| wire.read().expect("a reply")));
+                replies
+            });
+            differences.extend(ours.iter().zip(&theirs).filter(|(a, b)| a != b).map(|(a, b)| format!("{version}: {a:?}, Redis {b:?}")));
+        }
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}

@@ -1,0 +1,146 @@
+//! Random commands, valid and not. They keep clear of the deviations that docs/redis.md names, and of nothing else: no string is read
+//! from a hash, no script writes before it fails, no watched key is absent, and fractions have an exact binary form.
+
+use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+
+use super::wire::{Words, words};
+
+/// A word that begins with `%` is drawn by `Generator::word`; one that begins with `?` is left out half of the time.
+const TEMPLATES: &str = "GET %s|GET %s|SET %k %v|SET %s %v ?%set ?%set ?%set|SET %s %n|SETEX %k %ex %v|PSETEX %k %px %v|SETNX %k %v|\
+    GETSET %s %v|GETDEL %s|GETEX %s ?%getex ?%getex|MGET %s ?%s ?%s|MSET %s %v %s ?%v|MSETNX %s %v %s ?%v|APPEND %k %v|STRLEN %s|\
+    GETRANGE %s %i %i|SUBSTR %s %i %i|SETRANGE %k %i %v|INCR %k|DECR %k|INCRBY %k %n|DECRBY %k %n|INCRBYFLOAT %f %x|GET %f|\
+    DEL %k ?%k ?%f|UNLINK %k|EXISTS %k ?%k ?%k|TOUCH %k %k|TYPE %k|RENAME %s %s|RENAME %h %h|RENAMENX %s %s|RENAMENX %s %h|\
+    COPY %s %s ?REPLACE|COPY %h %h DB %db ?replace|COPY %s %s %v|MOVE %k %db|SELECT %db|KEYS %glob|DBSIZE|\
+    SCAN 0 COUNT 1000 MATCH %glob|SCAN 0 count 1000 TYPE %type|SCAN %cursor COUNT 0|SCAN 0 MATCH|\
+    EXPIRE %k %ex ?%when ?%when|PEXPIRE %k %px ?%when|EXPIREAT %k %exat ?%when|PEXPIREAT %k %pxat ?%when|\
+    TTL %k|PTTL %k|EXPIRETIME %k|PEXPIRETIME %k|PERSIST %k|\
+    HSET %h %field %v|HSET %h %field %n %field ?%v|HMSET %h %field %v ?%v|HSETNX %h %field %v|HGET %k %field|HMGET %k %field ?%field|\
+    HGETALL %k|HDEL %k %field ?%field ?float|HEXISTS %k %field|HLEN %k|HKEYS %k|HVALS %k|HSTRLEN %k %field|HINCRBY %h %field %n|\
+    HINCRBYFLOAT %h float %x|HSCAN %k %cursor MATCH %glob|HSCAN %k 0 ?COUNT ?%i|\
+    PING ?%v ?%v|ECHO %v|GET|SET %s|NOTHING ?%field ?%field|EXEC|DISCARD|UNWATCH|PUBLISH %field %v|PUBSUB NUMSUB ?%field|\
+    CLIENT SETNAME %v|CLIENT GETNAME|CLIENT SETNAME|CLIENT NOTHING|CONFIG GET databases";
+
+const SCRIPTS: [&str; 3] = [
+    "return redis.call(unpack(ARGV))",
+    "return redis.pcall(unpack(ARGV))",
+    "local ok, reply = pcall(redis.call, unpack(ARGV)) return {ok and 1 or 0, reply, type(reply)}",
+];
+
+pub(super) struct Generator {
+    random: StdRng,
+    durations: u64,
+}
+
+impl Generator {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { random: StdRng::seed_from_u64(seed), durations: 0 }
+    }
+
+    /// A command, a script, or a transaction.
+    pub(super) fn step(&mut self) -> Vec<Words> {
+        let mut commands = Vec::new();
+        match self.random.random_range(0..200) {
+            0 => commands.push(self.fill("%flush ?%mode")),
+            1..=20 => {
+                if self.random.random() {
+                    commands.extend([words("SET a watched"), words("WATCH a"), self.command()]);
+                }
+                commands.push(words("MULTI"));
+                for _ in 0..self.random.random_range(0..6) {
+                    commands.push(if self.random.random_ratio(1, 8) { self.script() } else { self.command() });
+                }
+                commands.extend([self.fill("%end"), words("UNWATCH")]);
+            }
+            21..=35 => commands.push(self.script()),
+            _ => commands.push(self.command()),
+        }
+        commands
+    }
+
+    fn script(&mut self) -> Words {
+        let command = self.command();
+        // Redis 7.0 words these errors otherwise than 7.2 does, and checks subcommands before it refuses the command.
+        if matches!(command.first().map(Vec::as_slice), Some(b"CLIENT" | b"CONFIG")) {
+            return command;
+        }
+        let name = if self.random.random_ratio(1, 5) { "EVAL_RO" } else { "EVAL" };
+        [vec![name.into(), self.pick(&SCRIPTS).into(), b"0".into()], command].concat()
+    }
+
+    fn command(&mut self) -> Words {
+        let template = self.pick(&TEMPLATES.split('|').collect::<Vec<_>>());
+        self.fill(template)
+    }
+
+    fn fill(&mut self, template: &str) -> Words {
+        let mut command = Vec::new();
+        for word in template.split(' ') {
+            match word.strip_prefix('?') {
+                Some(_) if self.random.random() => {}
+                optional => command.extend(self.word(optional.unwrap_or(word))),
+            }
+        }
+        command
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        *choices.choose(&mut self.random).expect("choices")
+    }
+
+    fn word(&mut self, word: &str) -> Words {
+        let choices: &[&[u8]] = match word {
+            "%s" => &[b"a", b"b", b"ab", b"user:1", b"\xff\0\r\n", "é\u{10fe80}".as_bytes()],
+            "%h" => &[b"h", b"h*", b"h\xc3"],
+            "%f" => &[b"f1", b"f2"],
+            "%field" => &[b"x", b"y", b"", b"\"\\", b"\xfe"],
+            "%v" => &[b"", b"v", b"1", b" 1", b"007", b"{}", b"a\r\nb", b"\0\xff\"", "ü".as_bytes()],
+            "%glob" => &[b"*", b"a*", b"?", b"[a-f]*", b"[^a]?", b"h\\*", b"*\xff*", b"\xc3*", b"h\xc3*", b"u*r*1", b"[", b"[]", b"x"],
+            "%k" => {
+                return {
+                    let class = self.pick(&["%s", "%s", "%h"]);
+                    self.word(class)
+                };
+            }
+            "%ex" | "%px" | "%exat" | "%pxat" if self.random.random_ratio(3, 4) => return vec![self.time(word).to_string().into()],
+            _ => {
+                let Some(choices) = choices_of(word) else { return vec![word.into()] };
+                let template = self.pick(&choices.split('|').collect::<Vec<_>>());
+                return self.fill(template);
+            }
+        };
+        vec![self.pick(choices).to_vec()]
+    }
+
+    /// Durations differ by 1,000 s at least, so that GT and LT do not depend on when they are sent.
+    fn time(&mut self, unit: &str) -> u64 {
+        self.durations += 1;
+        let (seconds, at) = ((self.durations * 7_919 % 300_000 + 1) * 1_000, 4_102_444_800 + self.random.random_range(0..3));
+        match unit {
+            "%ex" => seconds,
+            "%px" => seconds * 1_000 + 1,
+            "%exat" => at,
+            _ => at * 1_000 + self.pick(&[0, 499, 500]),
+        }
+    }
+}
+
+fn choices_of(word: &str) -> Option<&'static str> {
+    Some(match word {
+        "%n" => "0|1|-1|5|-17|9223372036854775807|-9223372036854775808|9223372036854775808|+1|-0|1.0|x",
+        "%i" => "0|1|2|7|-1|-2|-9|x",
+        "%x" => "0.5|-1.25|3|1e2|-.75|x|inf|nan",
+        "%db" => "0|0|0|1|15|16|-1|x",
+        "%set" => "NX|xx|GET|KEEPTTL|PERSIST|EX %ex|PX %px|EXAT %exat|PXAT %pxat",
+        "%getex" => "PERSIST|KEEPTTL|ex %ex|PX %px|EXAT %exat|PXAT %pxat|EX",
+        "%when" => "NX|XX|gt|LT|NX|XX|GT|lt|soon",
+        "%ex" | "%px" => "0|-5|x|9223372036854775807",
+        "%exat" => "0|-5|x|9223372036854775807",
+        "%pxat" => "0|-5|x",
+        "%type" => "string|hash|HASH|list",
+        "%cursor" => "0|0|x",
+        "%flush" => "FLUSHDB|FLUSHALL",
+        "%mode" => "ASYNC|sync|now",
+        "%end" => "EXEC|EXEC|EXEC|EXEC|DISCARD",
+        _ => return None,
+    })
+}

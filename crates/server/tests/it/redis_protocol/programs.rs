@@ -1,0 +1,86 @@
+//! Real clients and the programs on them, from PyPI, npm and Debian, unchanged. `tests/redis_programs/` has their tests and versions.
+
+use std::{path::Path, process::Command};
+
+use super::wire::{Wire, port, start};
+use crate::running::{Server, expect_exit, run};
+
+/// Runs a script in a folder that outlives the test, for what it installs. `$0` is the folder of the programs' tests.
+fn in_environment(name: &str, server: &Server, script: &str) {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    std::fs::create_dir_all(&folder).expect("a folder");
+    let mut command = Command::new("bash");
+    command.args(["-ec", script]).arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/redis_programs")).current_dir(folder);
+    command.env("REDIS_URL", format!("redis://127.0.0.1:{}", port(server)));
+    expect_exit(&run(command, b""), 0);
+}
+
+#[test]
+fn programs_from_pypi_run_unchanged() {
+    let (server, _dir) = start(&[]);
+    let script = r#"if ! cmp -s "$0/requirements.txt" installed; then
+            python3 -m venv --clear venv
+            venv/bin/pip install --quiet --disable-pip-version-check --no-compile --no-deps --requirement "$0/requirements.txt"
+            cp "$0/requirements.txt" installed
+        fi
+        venv/bin/ruff check --no-cache --isolated "$0"
+        venv/bin/python "$0/test_programs.py""#;
+    in_environment("redis-programs-python", &server, script);
+    server.stop();
+}
+
+#[test]
+fn programs_from_npm_run_unchanged() {
+    let (server, _dir) = start(&[]);
+    let script = r#"cp "$0"/{package.json,package-lock.json,programs.test.mjs} .
+        cmp -s package-lock.json installed || { npm ci --silent --ignore-scripts --no-audit --no-fund; cp package-lock.json installed; }
+        node --test programs.test.mjs"#;
+    in_environment("redis-programs-js", &server, script);
+    assert!(server.http_get("/kv-store/v1/kv/?prefix=db1:sess:").contains("visits"), "HTTP shows the session of Express");
+    server.stop();
+}
+
+#[test]
+fn redis_benchmark_runs_without_an_error() {
+    let (server, _dir) = start(&[]);
+    let mut benchmark = Command::new("redis-benchmark");
+    benchmark
+        .args(["-h", "127.0.0.1", "-p", &port(&server).to_string()])
+        .args("-q -n 1600 -c 10 -P 16 -t ping,set,get,incr,mset,hset".split(' '));
+    let output = run(benchmark, b"");
+    assert_eq!(expect_exit(&output, 0).matches("requests per second").count(), 7);
+    assert_eq!(crate::running::text(&output.stderr), "");
+    let counted: u64 = Wire::to(&server).ask("GET counter:__rand_int__").parse().expect("a number");
+    assert!(counted >= 1_600, "{counted} increments");
+}
+
+/// The kinds of commands that frameworks in other languages send.
+#[test]
+fn commands_of_rails_aspnet_spring_and_php_are_answered() {
+    let (server, _dir) = start(&[]);
+    let mut wire = Wire::to(&server);
+    assert_eq!(wire.ask("SET r v PX 60500 NX; INCRBY n 2; EXPIRE n 60 NX; GETDEL r; UNLINK n"), "+OK; :2; :1; v; :1");
+    assert_eq!(
+        wire.ask("MULTI; HSET c absexp -1 data x; EXPIRE c 60; EXEC; HMGET c absexp data"),
+        "+OK; +QUEUED; +QUEUED; [:2 :1]; [-1 x]"
+    );
+    assert_eq!(
+        wire.ask("HMSET s a 1; PEXPIREAT s 4102444800001; RENAME s t; HGETALL t; PEXPIRETIME t"),
+        "+OK; :1; +OK; [a 1]; :4102444800001"
+    );
+    let flush_group = "local cursor, deleted = '0', 0 repeat local page = redis.call('SCAN', cursor, 'MATCH', 'wp:*') cursor = page[1] \
+        for _, key in ipairs(page[2]) do deleted = deleted + redis.call('DEL', key) end until cursor == '0' return deleted";
+    wire.ask(&(0..2_500).map(|number| format!("SET wp:{number} v")).collect::<Vec<_>>().join("; "));
+    assert_eq!((wire.eval(flush_group), wire.ask("DBSIZE")), (":2500".into(), ":2".into()));
+}
+
+#[test]
+fn the_first_example_of_the_page_prints_what_it_says() {
+    let (server, _dir) = start(&[]);
+    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/redis.md")).expect("the page");
+    let block = |fence: &str| page.split(fence).nth(1).and_then(|rest| rest.split("```").next()).expect("a block");
+    let script = block("```sh\n").replace("6379", &port(&server).to_string()).replace("http://127.0.0.1:8000", &server.url);
+    let mut shell = Command::new("bash");
+    shell.args(["-ec", &script]);
+    assert_eq!(expect_exit(&run(shell, b""), 0), block("```text\n"));
+}

@@ -1,0 +1,140 @@
+//! A plain client of Redis's protocol, which shows replies as they were sent, and a server that speaks it.
+
+use std::{
+    fmt,
+    io::{self, BufRead, BufReader, Read, Write},
+    net::TcpStream,
+};
+
+use tempfile::TempDir;
+
+use crate::running::{DEADLINE, Server};
+
+pub(super) const LISTEN: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
+
+pub(super) type Words = Vec<Vec<u8>>;
+
+/// A reply, with the byte that names its type.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reply {
+    Line(char, String),
+    Bulk(Vec<u8>),
+    List(char, Vec<Reply>),
+}
+
+impl fmt::Display for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Line('$' | '*' | '_', _) => f.write_str("nil"),
+            Self::Line(kind, text) => write!(f, "{kind}{text}"),
+            Self::Bulk(bytes) => f.write_str(&String::from_utf8_lossy(bytes)),
+            Self::List(_, all) => write!(f, "[{}]", all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")),
+        }
+    }
+}
+
+pub(super) fn words(line: &str) -> Words {
+    line.split(' ').map(Into::into).collect()
+}
+
+pub(super) fn encode(commands: &[Words]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for command in commands {
+        bytes.extend(format!("*{}\r\n", command.len()).bytes());
+        for word in command {
+            bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+        }
+    }
+    bytes
+}
+
+/// A server with a data directory that lives as long as the pair.
+pub(super) fn start(arguments: &[&str]) -> (Server, TempDir) {
+    let dir = TempDir::new().expect("a directory");
+    (Server::start(&dir.path().join("data"), &[&LISTEN, arguments].concat()), dir)
+}
+
+pub(super) fn port(server: &Server) -> u16 {
+    let said = server.said();
+    let line = said.lines().find(|line| line.starts_with("  Redis ")).expect("the banner has the address");
+    line.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
+}
+
+pub(super) struct Wire(BufReader<TcpStream>);
+
+impl Wire {
+    pub(super) fn to(server: &Server) -> Self {
+        Self::at(port(server))
+    }
+
+    pub(super) fn at(port: u16) -> Self {
+        let stream = TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
+        stream
+            .set_read_timeout(Some(DEADLINE))
+            .and(stream.set_write_timeout(Some(DEADLINE)))
+            .and(stream.set_nodelay(true))
+            .expect("options");
+        Self(BufReader::new(stream))
+    }
+
+    pub(super) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.get_mut().write_all(bytes)
+    }
+
+    pub(super) fn read(&mut self) -> io::Result<Reply> {
+        let mut line = Vec::new();
+        self.0.read_until(b'\n', &mut line)?;
+        let (kind, text) = line.strip_suffix(b"\r\n").and_then(<[u8]>::split_first).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let (kind, text) = (char::from(*kind), String::from_utf8_lossy(text).into_owned());
+        Ok(match (kind, text.parse::<usize>()) {
+            ('$' | '=', Ok(length)) => {
+                let mut bytes = vec![0; length + 2];
+                self.0.read_exact(&mut bytes)?;
+                assert_eq!(bytes.split_off(length), b"\r\n", "the end of a value");
+                Reply::Bulk(bytes)
+            }
+            ('*' | '~' | '>' | '%', Ok(count)) => {
+                Reply::List(kind, (0..if kind == '%' { count * 2 } else { count }).map(|_| self.read()).collect::<Result<_, _>>()?)
+            }
+            _ => Reply::Line(kind, text),
+        })
+    }
+
+    /// The next reply or message.
+    pub(super) fn next(&mut self) -> String {
+        self.read().expect("a reply").to_string()
+    }
+
+    /// All that comes until the server closes the connection.
+    pub(super) fn rest(mut self) -> String {
+        let mut bytes = Vec::new();
+        if let Err(error) = self.0.read_to_end(&mut bytes) {
+            assert_eq!(error.kind(), io::ErrorKind::ConnectionReset, "the connection stays open");
+        }
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    pub(super) fn pipeline(&mut self, commands: &[Words]) -> io::Result<Vec<Reply>> {
+        self.send(&encode(commands))?;
+        commands.iter().map(|_| self.read()).collect()
+    }
+
+    pub(super) fn call(&mut self, command: &[&[u8]]) -> Reply {
+        self.pipeline(&[command.iter().map(|word| word.to_vec()).collect()]).expect("a reply").remove(0)
+    }
+
+    /// Sends commands with `; ` between them as one pipeline, and gives their replies so.
+    pub(super) fn ask(&mut self, commands: &str) -> String {
+        let replies = self.pipeline(&commands.split("; ").map(words).collect::<Vec<_>>()).expect("replies");
+        replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    }
+
+    pub(super) fn eval(&mut self, script: &str) -> String {
+        self.call(&[b"EVAL", script.as_bytes(), b"0"]).to_string()
+    }
+}
+
+#[track_caller]
+pub(super) fn begins(reply: &str, start: &str) {
+    assert!(reply.starts_with(start), "{reply:?} does not begin with {start:?}");
+}
