@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kvstore_client::Client;
+use kvstore_client::{Client, Retries};
 use kvstore_testkit::{Launch, Proxy, Signal};
 
 use super::files::DataDir;
@@ -72,8 +72,8 @@ impl Node {
         launch.environment.extend(mutant.map(|mutant| ("KVSTORE_MUTANT", mutant.into())));
         Ok(Ok(Self {
             server: None,
-            client: Client::new(&launch.url(), None)?,
-            probe: Client::with_timeout(&launch.url(), None, PROBE_MAX)?,
+            client: Client::new(&launch.url(), None)?.with_retries(Retries::KeyedWrites),
+            probe: Client::with_timeout(&launch.url(), None, PROBE_MAX)?.with_retries(Retries::KeyedWrites),
             links: Arc::new(Proxy::start(launch.port())?),
             source,
             syncs: Syncs(trigger),
