@@ -1,9 +1,14 @@
 //! Where the lead goes: to a node that can write and be reached, or to the one that an operator names. And what health says meanwhile.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
+use kvstore_embedded::{BoxStream, Connect};
 use kvstore_storage::{MembershipChange, Reason, StoreError, StoreState};
-use kvstore_types::{Consistency, Item, Key, Mutation, Outcome, Projection, WriteBatch};
+use kvstore_types::{Consistency, IdempotencyKey, Item, Key, Mutation, Outcome, Projection, WriteBatch};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::{
     cluster::put,
@@ -132,4 +137,57 @@ async fn nodes_that_keep_up_are_not_behind_under_load() {
         in_a_row == 50
     })
     .await;
+}
+
+/// Links that lose the first answer to a forwarded write.
+fn losing_answers(connect: Connect) -> Connect {
+    const WRITE: u8 = 16;
+    let has_lost = Arc::new(AtomicBool::new(false));
+    Arc::new(move |url| {
+        let (connected, has_lost) = (connect(url), Arc::clone(&has_lost));
+        Box::pin(async move {
+            let (near, far) = tokio::io::duplex(256 << 10);
+            let ((mut calls, mut answers), (mut from, mut to)) = (tokio::io::split(far), tokio::io::split(connected.await?));
+            tokio::spawn(async move { tokio::io::copy(&mut calls, &mut to).await });
+            tokio::spawn(async move {
+                // The handshake, then frames.
+                tokio::io::copy(&mut (&mut from).take(14 + 8 + 32 + 32), &mut answers).await?;
+                let mut head = [0; 13];
+                while from.read_exact(&mut head).await.is_ok() {
+                    let mut body = vec![0; u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize];
+                    from.read_exact(&mut body).await?;
+                    if head[12] != WRITE || has_lost.swap(true, Ordering::SeqCst) {
+                        answers.write_all(&[&head[..], &body].concat()).await?;
+                    }
+                }
+                answers.shutdown().await
+            });
+            Ok(Box::new(near) as BoxStream)
+        })
+    })
+}
+
+/// The repeat met a cluster without room, and the client was given 507, "not applied".
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_repeat_does_not_hide_that_the_first_try_may_be_applied() {
+    let mut rig = Rig::three().await;
+    let leader = rig.leader().await;
+    let asked = (leader + 1) % 3;
+    rig.stop(asked).await;
+    rig.start_with(asked, |launch| {
+        without_room(launch);
+        launch.membership.connect = losing_answers(Arc::clone(&launch.membership.connect));
+    })
+    .await;
+    rig.read(asked, "first").await;
+    let leader = rig.leader().await;
+    let item =
+        Item { key: Key::new("k").expect("a key"), mutation: Mutation::Put { value: b"v".to_vec().into(), ttl: None }, condition: None };
+    let (node, batch) = (Arc::clone(rig.node(asked)), Arc::new(WriteBatch::one(item, Some(IdempotencyKey::new("once").expect("a key")))));
+    let written = tokio::spawn(async move { node.write(batch).await });
+    until("it is applied", async || rig.read(leader, "k").await.is_some()).await;
+    rig.stop(leader).await;
+    rig.start_with(leader, without_room).await;
+    let outcome = written.await.expect("no panic");
+    assert!(!outcome.as_ref().is_err_and(StoreError::is_not_applied), "{outcome:?}");
 }

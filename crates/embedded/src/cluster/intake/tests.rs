@@ -37,6 +37,7 @@ struct Follower {
     engine: Arc<RocksEngine>,
     feed: Arc<ChangeFeed>,
     network: Network,
+    state: StateMachine,
 }
 
 impl Follower {
@@ -55,7 +56,7 @@ impl Follower {
         let peers = Arc::new(Peers::new(1, Secrets::new("unused", None), Arc::new(|_| Box::pin(std::future::pending()))));
         let network = Network { peers, snapshots: Snapshots::new(Arc::clone(&engine) as _), log: log.clone() };
         let raft = Raft::new(1, Arc::default(), network.clone(), log.clone(), state.clone()).await.expect("Raft");
-        Self { intake: Intake::new(raft, log, state.applied()), engine, feed, network }
+        Self { intake: Intake::new(raft, log, state.applied()), engine, feed, network, state }
     }
 
     /// Gives it entries that are committed, and waits until they are applied.
@@ -206,4 +207,20 @@ async fn the_history_has_no_changes_of_an_entry_that_was_passed_over() {
     let restarted = crate::cluster::passed_over::PassedOver::default();
     restarted.load(&*node.engine).expect("readable");
     assert_eq!([0, 1, 2].map(|index| restarted.took_effect(index)), [true, false, true].map(Some), "as the tables have it");
+}
+
+/// It went on counting entries, passed the read barrier with old data, and could lead.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_passed_over_an_entry_is_in_doubt_until_its_state_is_confirmed() {
+    let dir = TempDir::new().expect("a directory");
+    let follower = Follower::start(dir.path()).await;
+    follower.commit(1, vec![delete(1, 0, "fits", 0), delete(1, 1, "misplaced", 7), blank(1, 2)]).await;
+    follower.state.end_doubt(1);
+    assert!(follower.state.is_in_doubt(), "neither a blank entry nor an agreement from before says anything");
+    follower.state.end_doubt(3);
+    assert!(!follower.state.is_in_doubt(), "another node has the same position");
+    follower.commit(1, vec![delete(1, 3, "misplaced", 7)]).await;
+    assert!(follower.state.is_in_doubt());
+    follower.commit(1, vec![delete(1, 4, "fits", 1)]).await;
+    assert!(!follower.state.is_in_doubt(), "the leader had the same position");
 }
