@@ -262,12 +262,14 @@ impl<E: Replica> Member<E> {
     /// Refuses a change unless a majority of the present voters answers, and one of those that `edit` makes of them.
     async fn check_majorities(&self, edit: impl FnOnce(&mut BTreeSet<u64>)) -> Result<(), String> {
         let (members, answers) = (self.membership(), self.poll_all(ANSWER_MAX).await);
-        let mut sets = members.membership().get_joint_config().clone();
-        let mut next = sets.last().cloned().unwrap_or_default();
+        let present = members.membership().get_joint_config();
+        let mut next = present.last().cloned().unwrap_or_default();
         edit(&mut next);
-        sets.push(next);
-        let can_write = |id: u64| id == self.id || answers.iter().any(|answer| answer.id == id && answer.fitness() < Fitness::FullDisk);
-        for voters in sets {
+        // A damaged node still acknowledges entries for a while, which may be enough to replace another one.
+        let sets = present.iter().map(|voters| (voters, Some(Fitness::Damaged))).chain([(&next, None)]);
+        for (voters, tolerated) in sets {
+            let is_able = |fitness| fitness < Fitness::FullDisk || Some(fitness) == tolerated;
+            let can_write = |id: u64| id == self.id || answers.iter().any(|answer| answer.id == id && is_able(answer.fitness()));
             let name = |id: &u64| format!("{id:016x} ({})", members.get_node(id).map_or("unknown", |node| &node.addr));
             let absent: Vec<_> = voters.iter().filter(|id| !can_write(**id)).map(name).collect();
             if absent.len() * 2 >= voters.len() {
