@@ -7,8 +7,8 @@ use kvstore_types::{FeedCursor, Timestamp};
 
 use crate::{
     cluster::{
-        Accept, ClusterStore, Membership, Parts, Proposals, QuorumLog, RAFT, RaftLog, Replica, StateMachine, alone, catch_up, entry_id,
-        is_half_recovered, node_id, own_url, settle_alone,
+        Accept, ClusterStore, LOG_ENDS, Membership, Parts, Proposals, QuorumLog, RAFT, RaftLog, Replica, StateMachine, alone, catch_up,
+        entry_id, is_half_recovered, node_id, own_url, settle_alone,
     },
     config::EmbeddedConfig,
     data_dir,
@@ -56,7 +56,7 @@ pub fn open_cluster(config: &EmbeddedConfig, clock: Arc<dyn Clock>, membership: 
         );
     }
     let root = config.data_dir.clone();
-    let predecessor = data_dir::set_aside::carry_out(&root, RAFT)?;
+    let predecessor = data_dir::set_aside::carry_out(&root, &[RAFT, LOG_ENDS])?;
     let (engine, Opened { log, raft_log, proposals, applied, begins }) = open_member(config, MissingLog::Refuse)?;
     let id = node_id(engine.id())?;
     if is_half_recovered(&engine, id) {

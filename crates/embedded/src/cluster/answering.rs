@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::{
     batch_codec::{Answer, decode_batch, decode_restore, encode_answer},
     codec::take_log_id,
+    divergence::VETTING_MAX,
     link::Answers,
     member::{Member, from_writer},
     messages::{
@@ -27,8 +28,6 @@ use crate::{engine::WriteAvailability, mutant};
 /// How long another node's write waits for memory. Then it is taken all the same: that node has waited with it, and holds it too.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
 const ROOM_PAUSE: Duration = Duration::from_millis(5);
-/// How long Raft's messages wait for the checks of a start.
-const VETTING_MAX: Duration = Duration::from_secs(3);
 /// How long a heartbeat waits for Raft's own answer.
 const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(20);
 

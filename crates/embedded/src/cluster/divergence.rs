@@ -23,18 +23,24 @@ use super::{
     peers::Purpose,
     raft_types::{LogId, entry_id},
     replica::Replica,
+    term_starts,
 };
 use crate::{data_dir::set_aside, mutant};
 
+/// How long the checks of a start may keep a node out of Raft.
+pub(super) const VETTING_MAX: Duration = Duration::from_secs(3);
 /// How long the search for the first lost entry may take.
 const SEARCH_MAX: Duration = Duration::from_secs(10);
+
+const FORKED: &str = "the cluster's leader lacks committed writes that this node has, and the other nodes are no majority without it. Bring \
+    back the missing nodes, and restart this one; or choose the node whose data is to go on, and run `kvstore cluster recover` there";
 
 /// The leader, with its term, whose log was found to have all that is committed here.
 pub(super) type VerifiedLeader = Option<(u64, u64)>;
 
 impl<E: Replica> Member<E> {
-    /// Judges this node's data by a round of polls.
-    pub(super) async fn check_data(&self, answers: &[Arc<Introduction>], verified: &mut VerifiedLeader) {
+    /// Judges this node's data by a round of polls. `false` where a leader that serves has left the question open.
+    pub(super) async fn check_data(&self, answers: &[Arc<Introduction>], verified: &mut VerifiedLeader) -> bool {
         let cluster = self.log.feed.end().store;
         let answers: Vec<_> = answers.iter().map(Arc::as_ref).filter(|answer| answer.cluster == cluster || cluster == 0).collect();
         for answer in &answers {
@@ -49,15 +55,26 @@ impl<E: Replica> Member<E> {
         if let (Some((id, _)), Some(committed), true) = (leader, self.committed(), leader != *verified) {
             match self.leader_holds(id, committed).await {
                 Some(true) => *verified = leader,
-                Some(false) => self.step_aside(id, committed).await,
-                None => {}
+                Some(false) if self.others_are_a_majority(&answers) => self.step_aside(id, committed).await,
+                Some(false) => drop(self.exclusion.keep_out(FORKED.to_owned())),
+                None => {
+                    return !answers.iter().any(|answer| answer.id == id && answer.report.as_ref().is_some_and(|own| own.state.reads()));
+                }
             }
         }
+        true
     }
 
-    /// Excludes this node if its log ends before an entry that it once had on disk.
+    /// Whether the cluster goes on while this node is empty.
+    fn others_are_a_majority(&self, answers: &[&Introduction]) -> bool {
+        let takes_part = |id: &&u64| answers.iter().any(|answer| answer.id == **id && answer.fitness() < Fitness::Excluded);
+        self.membership().membership().get_joint_config().iter().all(|voters| voters.iter().filter(takes_part).count() * 2 > voters.len())
+    }
+
+    /// Excludes this node if its log ends before an entry that it once had on disk. Once it has served, it is too late for that: its cluster has
+    /// gone on, and a node that knows more has to step aside.
     pub(super) async fn check_reversion(&self, known: Option<LogId>) {
-        let Some(known) = known.filter(|_| !mutant::is("takes-back-a-reverted-log")) else { return };
+        let Some(known) = known.filter(|_| !self.readiness.has_served() && !mutant::is("takes-back-a-reverted-log")) else { return };
         let Ok(log) = self.log.raft_log.clone().get_log_state().await else { return };
         let end = log.last_log_id.max(entry_id(self.engine.applied()));
         if end < Some(known) {
@@ -113,16 +130,19 @@ impl<E: Replica> Member<E> {
         answer.body.first().filter(|_| answer.kind == HOLDS_ENTRY).map(|holds| *holds != 0)
     }
 
-    /// The leader's side of [`Self::leader_holds`]. A purged entry counts as held, unless later ones have an earlier term.
+    /// The leader's side of [`Self::leader_holds`]. A purged entry whose term is forgotten counts as held.
     pub(super) async fn answer_holds_entry(&self, mut body: &[u8]) -> Result<Bytes, DecodeError> {
         let entry = take_log_id(&mut body)?.ok_or(DecodeError::OutOfRange)?;
         let holds = async {
             self.confirm_lead().await?;
-            let holds = self.raft.with_raft_state(move |state| match state.log_ids.purged() {
-                Some(purged) if purged.index > entry.index => purged.leader_id >= entry.leader_id,
-                _ => state.log_ids.get(entry.index) == Some(entry),
-            });
-            holds.await.ok()
+            let ids = self.raft.with_raft_state(|state| state.log_ids.clone()).await.ok()?;
+            Some(match ids.purged() {
+                Some(purged) if purged.index > entry.index => {
+                    let term = tokio::task::block_in_place(|| term_starts::term_of(&*self.engine, entry.index));
+                    term.map_or(purged.leader_id >= entry.leader_id, |term| term == entry.leader_id.term)
+                }
+                _ => ids.get(entry.index) == Some(entry),
+            })
         };
         Ok(holds.await.map(u8::from).into_iter().collect())
     }

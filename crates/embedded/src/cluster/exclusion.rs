@@ -69,20 +69,21 @@ impl Exclusion {
 
     /// Keeps the node out until it is replaced.
     pub(super) fn condemn(&self, finding: &str) {
-        self.keep_out(format!(
-            "{finding}. It neither serves nor votes. Once the other nodes serve: stop it, move its data directory away, start it empty, and run \
-             `kvstore cluster replace {:016x} URL`",
+        let reason = format!(
+            "{finding}. It neither serves nor votes. If the other nodes serve: stop it, move its data directory away, start it empty, and run \
+             `kvstore cluster replace {:016x} URL`. If they lack a majority for good, run `kvstore cluster recover` at one of them",
             self.id
-        ));
-    }
-
-    /// Keeps the node out for good, for a reason that says what comes next.
-    pub(super) fn keep_out(&self, reason: String) {
+        );
         let (file, text) = (self.file.clone(), format!("{:016x}\n{reason}\n", self.id));
-        if self.set(Some(Cause::UnsoundData(reason))) {
+        if self.keep_out(reason) {
             // Without the file the next start is judged again.
             tokio::task::spawn_blocking(move || write_atomically(&file, &text));
         }
+    }
+
+    /// Keeps the node out until its next start, for a reason that says what comes next. Says whether it took part until now.
+    pub(super) fn keep_out(&self, reason: String) -> bool {
+        self.set(Some(Cause::UnsoundData(reason)))
     }
 
     /// Finds out whether the cluster goes on without this node: it was removed, or the others began a new cluster. `occupants` has the URL of each

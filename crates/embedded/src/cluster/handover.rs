@@ -49,7 +49,9 @@ impl<E: Replica> Member<E> {
         let (own, answers) = (self.fitness(), self.contacts.last_round());
         let voters: Vec<_> = self.membership().voter_ids().collect();
         let has_fitter = answers.iter().any(|answer| voters.contains(&answer.id) && answer.fitness() < own);
-        self.raft.runtime_config().elect(own < Fitness::Unsettled && (!has_fitter || self.readiness.since_success() > RESTRAINT_MAX));
+        // A node in doubt orders no writes as the leader, but brings the others level, which settles the doubt.
+        let is_last_resort = own < Fitness::Excluded && self.readiness.since_success() > RESTRAINT_MAX;
+        self.raft.runtime_config().elect(is_last_resort || own < Fitness::Unsettled && !has_fitter);
         let successor = self.best_successor(&answers).filter(|next| next.fitness < own && next.lag <= LAG_MAX);
         let was_unfit = std::mem::replace(&mut pace.was_unfit, successor.is_some());
         if let Some(next) = successor.filter(|_| was_unfit && pace.last_transfer.is_none_or(|last| last.elapsed() > TRANSFER_PAUSE)) {

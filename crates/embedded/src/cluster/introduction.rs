@@ -73,7 +73,7 @@ pub(super) enum Fitness {
     LowDisk = 30,
     FullDisk = 40,
     Damaged = 50,
-    /// It starts or stops, or its data is in doubt. From here on a node does not campaign.
+    /// It starts or stops, or its data is in doubt.
     Unsettled = 60,
     /// It takes no part in Raft.
     Excluded = 70,

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::raft_types::{LogId, log_id};
 
-const FILE: &str = "LOG_ENDS";
+pub(crate) const FILE: &str = "LOG_ENDS";
 
 pub(super) struct LogEnds {
     ends: Mutex<BTreeMap<u64, LogId>>,

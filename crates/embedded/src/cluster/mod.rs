@@ -44,9 +44,11 @@ mod snapshot;
 mod state_machine;
 mod status;
 mod store;
+mod term_starts;
 
 pub(crate) use self::{
     begin::{alone, catch_up, is_half_recovered, node_id, own_url, settle_alone},
+    log_ends::FILE as LOG_ENDS,
     proposals::Proposals,
     quorum_log::QuorumLog,
     raft_log::{RaftLog, check as check_log},

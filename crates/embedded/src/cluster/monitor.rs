@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use kvstore_storage::{ClusterStatus, MemberRole};
 use metrics::gauge;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{handover::HandoverPace, member::Member, replica::Replica};
+use super::{divergence::VETTING_MAX, handover::HandoverPace, member::Member, replica::Replica};
 
 const POLL_EVERY: Duration = Duration::from_millis(400);
 const UPKEEP_EVERY: Duration = Duration::from_secs(1);
@@ -25,11 +25,13 @@ impl<E: Replica> Member<E> {
         // Raft has published its membership once it answers.
         let _ = self.raft.is_initialized().await;
         let (mut verified, mut pace, mut labelled) = (None, HandoverPace::default(), BTreeSet::new());
+        let begun = Instant::now();
         loop {
             let answers = self.poll_round().await;
             self.exclusion.note_membership(self.log.feed.end().store, &self.occupants(&answers).await);
-            self.check_data(&answers, &mut verified).await;
-            self.vetted.cancel();
+            if self.check_data(&answers, &mut verified).await || begun.elapsed() > VETTING_MAX {
+                self.vetted.cancel();
+            }
             self.place_lead(&mut pace).await;
             publish(&self.cluster_status(), self.log.raft_log.sync_delay(), &mut labelled);
             sleep(POLL_EVERY).await;

@@ -52,6 +52,11 @@ impl PassedOver {
         (NAME.to_owned(), stored)
     }
 
+    /// The index of the last one.
+    pub(crate) fn last(&self) -> Option<u64> {
+        self.0.lock().list.back().copied()
+    }
+
     /// Whether an applied entry took effect; `None` where that is forgotten.
     pub(crate) fn took_effect(&self, index: u64) -> Option<bool> {
         let indexes = self.0.lock();

@@ -20,11 +20,12 @@ struct ReadOutcomes {
     last_error: Option<StoreError>,
     /// Set at the start and by failures, cleared by a success.
     is_out: bool,
+    has_served: bool,
 }
 
 impl Default for Readiness {
     fn default() -> Self {
-        Self(Mutex::new(ReadOutcomes { last_success: Instant::now(), last_error: None, is_out: true }))
+        Self(Mutex::new(ReadOutcomes { last_success: Instant::now(), last_error: None, is_out: true, has_served: false }))
     }
 }
 
@@ -32,9 +33,14 @@ impl Readiness {
     pub(super) fn note(&self, outcome: &Result<(), StoreError>) {
         let mut outcomes = self.0.lock();
         match outcome {
-            Ok(()) => *outcomes = ReadOutcomes { last_success: Instant::now(), last_error: None, is_out: false },
+            Ok(()) => *outcomes = ReadOutcomes { last_success: Instant::now(), last_error: None, is_out: false, has_served: true },
             Err(error) => outcomes.last_error = Some(error.clone()),
         }
+    }
+
+    /// Whether a read has succeeded since the start.
+    pub(super) fn has_served(&self) -> bool {
+        self.0.lock().has_served
     }
 
     pub(super) fn since_success(&self) -> Duration {

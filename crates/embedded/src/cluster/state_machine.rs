@@ -19,6 +19,7 @@ use super::{
     raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
     replica::Replica,
     snapshot::{Snapshot, SnapshotData, Snapshots},
+    term_starts,
 };
 use crate::{
     log::{change_feed::ChangeFeed, commit_record::CommitRecord, wal::LogOffset},
@@ -72,7 +73,8 @@ impl StateMachine {
         Ok(Self(Arc::new(Shared {
             snapshots: Snapshots::new(Arc::clone(&replica)),
             reached: Mutex::new((replica.applied().number, replica.position())),
-            doubt: Mutex::default(),
+            // It is not kept whether a later entry fitted.
+            doubt: Mutex::new(passed_over.last().map(|index| index + 1)),
             replica,
             feed,
             proposals,
@@ -162,6 +164,8 @@ impl Shared {
             }
             payload => {
                 let mut unchanged = self.replica.unchanged();
+                // No term begins with data.
+                unchanged.meta.extend(term_starts::with_entry(&*self.replica, &entry.log_id)?);
                 if let EntryPayload::Membership(membership) = payload {
                     let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
                     unchanged.meta.push((MEMBERSHIP_NAME.to_owned(), encode_stored_membership(&stored)));

@@ -40,8 +40,8 @@ pub(crate) fn finish(root: &Path) -> io::Result<()> {
     remove_if_there(&root.join(FILE))
 }
 
-/// Sets the data aside if that was requested. `log` is the folder of the cluster's log.
-pub(crate) fn carry_out(root: &Path, log: &str) -> Result<Option<Predecessor>, OpenError> {
+/// Sets the data aside if that was requested. `cluster_files` names what the cluster keeps beside the tables.
+pub(crate) fn carry_out(root: &Path, cluster_files: &[&str]) -> Result<Option<Predecessor>, OpenError> {
     let text = fs::read_to_string(root.join(FILE)).unwrap_or_default();
     let Some((hex, url)) = text.trim_end().split_once(' ') else { return Ok(None) };
     let Ok(id) = u64::from_str_radix(hex, 16) else { return Ok(None) };
@@ -53,7 +53,7 @@ pub(crate) fn carry_out(root: &Path, log: &str) -> Result<Option<Predecessor>, O
         }
         create_private_dir(&aside)?;
         write_atomically(&aside.join("IDENTITY"), &identity)?;
-        for name in current::databases(root)?.iter().map(String::as_str).chain([log, current::FILE]) {
+        for name in current::databases(root)?.iter().map(String::as_str).chain(cluster_files.iter().copied()).chain([current::FILE]) {
             if root.join(name).exists() {
                 fs::rename(root.join(name), aside.join(name))?;
             }

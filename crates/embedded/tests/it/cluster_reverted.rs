@@ -3,11 +3,12 @@
 use std::{fs, path::Path};
 
 use kvstore_embedded::{EmbeddedConfig, recover_cluster};
-use kvstore_storage::{OpenError, StoreState};
+use kvstore_storage::{MembershipChange, OpenError, StoreState};
 use kvstore_types::{Consistency, Key, Projection};
 use tempfile::TempDir;
 
 use crate::{
+    cluster_log::{FILE_MIB, is_gone, keep_nothing, write_log},
     cluster_rig::{Rig, once_free, until},
     fixtures::copy_dir,
 };
@@ -76,28 +77,57 @@ async fn a_member_from_an_older_image_stays_out() {
     stays_out(&rig).await;
 }
 
-/// The node that still had the write answered "no leader" for good, and all called themselves healthy.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_alone_has_committed_writes_sets_them_aside_and_joins_empty() {
-    let dir = TempDir::new().expect("a directory");
-    let image = dir.path().join("image");
-    let mut rig = with_an_image(&image).await;
-    let former = rig.id(0);
-    put_back(&mut rig, &image).await;
+/// Raises the term by moving the lead between two nodes.
+async fn move_lead(rig: &Rig, [one, other]: [usize; 2], times: usize) {
+    for _ in 0..times {
+        let next = one + other - rig.leader().await;
+        let lead = || rig.node(next).change_members(MembershipChange::Lead { id: rig.id(next) });
+        until("the lead moves", async || lead().await.is_ok()).await;
+    }
+}
+
+/// Stops the first node, and has the image of the second go on with the third, without `later`.
+async fn fork(rig: &mut Rig, image: &Path) {
+    put_back(rig, image).await;
     rig.stop(0).await;
     // The third node's knowledge would keep the second out.
     rig.wait_until_free(2).await;
     fs::remove_file(rig.data(2).join("LOG_ENDS")).expect("there was one");
-    rig.start(1).await;
-    rig.start(2).await;
-    for _ in 0..3 {
-        // Each leadership raises the term, past that of the lost write.
-        let next = 3 - rig.leader().await;
-        let lead = || rig.node(next).change_members(kvstore_storage::MembershipChange::Lead { id: rig.id(next) });
-        until("the lead moves", async || lead().await.is_ok()).await;
+    rig.start_with(1, keep_nothing).await;
+    rig.start_with(2, keep_nothing).await;
+    for node in [1, 2] {
+        assert_eq!(rig.read(node, "later").await, None, "no Raft survives this");
     }
-    assert_eq!(rig.read(2, "later").await, None, "no Raft survives this");
+}
 
+/// The node that still had the write answered "no leader" for good, and all called themselves healthy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_alone_has_committed_writes_of_a_later_term_sets_them_aside() {
+    let dir = TempDir::new().expect("a directory");
+    let image = dir.path().join("image");
+    let mut rig = with_an_image(&image).await;
+    move_lead(&rig, [0, 1], 6).await;
+    let former = rig.id(0);
+    fork(&mut rig, &image).await;
+    joins_empty(rig, former).await;
+}
+
+/// A copy was installed over its tables without a word.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_alone_has_committed_writes_sets_them_aside_though_the_leader_has_purged() {
+    let dir = TempDir::new().expect("a directory");
+    let image = dir.path().join("image");
+    let mut rig = with_an_image(&image).await;
+    let former = rig.id(0);
+    fork(&mut rig, &image).await;
+    move_lead(&rig, [1, 2], 3).await;
+    let cursor = rig.node(1).changes_end().expect("a cursor");
+    write_log(&rig, 1, FILE_MIB + 16).await;
+    until("both have purged", async || is_gone(rig.node(1), cursor).await && is_gone(rig.node(2), cursor).await).await;
+    joins_empty(rig, former).await;
+}
+
+async fn joins_empty(mut rig: Rig, former: u64) {
     rig.start(0).await;
     until("it asks to be opened again", async || rig.node(0).can_be_reopened()).await;
     rig.stop(0).await;
