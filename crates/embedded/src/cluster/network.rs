@@ -33,6 +33,9 @@ use super::{
 /// How long a voter counts as slow after a vote that came too late, and how long its early vote is waited for.
 const SLOW_VOTER: Duration = Duration::from_secs(5);
 
+/// Ids are random, so none is this one.
+const NO_NODE: u64 = 0;
+
 /// Makes connections for Raft.
 #[derive(Clone)]
 pub(crate) struct Network {
@@ -70,6 +73,13 @@ fn garbled(error: DecodeError) -> RPCError<Types> {
 }
 
 impl Connection {
+    /// A peer's vote as Raft may see it. One for this node in a term that it has not begun, as after an early request (see `pre_vote`), becomes
+    /// an abstention: the library would adopt it, and go on leading or campaigning in the earlier term.
+    pub(super) fn disowned(&self, vote: Vote, own: &Vote) -> Vote {
+        let is_ahead = vote.leader_id.voted_for == own.leader_id.voted_for && vote.leader_id.term > self.log.term();
+        if is_ahead { Vote::new(vote.leader_id.term, NO_NODE) } else { vote }
+    }
+
     async fn call(&self, purpose: Purpose, kind: u8, body: Bytes) -> Result<Bytes, RPCError<Types>> {
         let answer = self.peers.call(self.id, &self.url, purpose, kind, body).await.map_err(|error| unreachable(&error))?;
         if answer.kind == FAILED {
@@ -111,7 +121,10 @@ impl RaftNetworkV2<Types> for Connection {
         };
         let (answer, is_short_of_room) = messages::decode_appended(&answer).map_err(garbled)?;
         self.log.followers().answered(self.id, &request, &answer, is_short_of_room);
-        Ok(answer)
+        Ok(match answer {
+            AppendEntriesResponse::HigherVote(vote) => AppendEntriesResponse::HigherVote(self.disowned(vote, &request.vote)),
+            answer => answer,
+        })
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
@@ -119,8 +132,8 @@ impl RaftNetworkV2<Types> for Connection {
         let called = timeout(option.soft_ttl(), self.call(Purpose::Control, VOTE, messages::encode_vote(&request))).await;
         let answered = called.map_err(|_| unreachable(&CallError::Lost))?;
         self.peers.note_vote(self.id, None);
-        let answer = answered?;
-        messages::decode_voted(&answer).map_err(garbled)
+        let answer = messages::decode_voted(&answered?).map_err(garbled)?;
+        Ok(VoteResponse { vote: self.disowned(answer.vote, &request.vote), ..answer })
     }
 
     /// Raft waits for a vote no longer than its shortest election timeout, which a voter with a slow disk misses in each term. Such a voter is
@@ -136,7 +149,7 @@ impl RaftNetworkV2<Types> for Connection {
             let early = tokio::spawn(async move { timeout(SLOW_VOTER, peers.call(id, &url, Purpose::Control, VOTE, body)).await });
             let _ = early.await;
         }
-        Ok(answer)
+        Ok(VoteResponse { vote: self.disowned(answer.vote, &request.vote), ..answer })
     }
 
     async fn full_snapshot(
@@ -148,10 +161,11 @@ impl RaftNetworkV2<Types> for Connection {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let unreachable = |error: std::io::Error| StreamingError::Unreachable(Unreachable::new(&error));
         let to = Recipient { peers: &self.peers, id: self.id, url: &self.url, failures: &mut self.failed_copies };
-        tokio::select! {
-            sent = self.snapshots.send(vote, snapshot.meta.last_log_id, &self.log, to) => sent.map(SnapshotResponse::new).map_err(unreachable),
-            closed = cancel => Err(StreamingError::Closed(closed)),
-        }
+        let answer = tokio::select! {
+            sent = self.snapshots.send(vote, snapshot.meta.last_log_id, &self.log, to) => sent.map_err(unreachable)?,
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+        };
+        Ok(SnapshotResponse::new(self.disowned(answer, &vote)))
     }
 
     async fn transfer_leader(

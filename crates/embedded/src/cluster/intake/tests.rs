@@ -224,3 +224,14 @@ async fn a_node_that_passed_over_an_entry_is_in_doubt_until_its_state_is_confirm
     follower.commit(1, vec![delete(1, 4, "fits", 1)]).await;
     assert!(!follower.state.is_in_doubt(), "the leader had the same position");
 }
+
+/// A leader adopted its own early vote for the next term, and led on in the earlier one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vote_for_this_node_in_a_term_that_it_has_not_begun_is_an_abstention() {
+    let dir = TempDir::new().expect("a directory");
+    let mut follower = Follower::start(dir.path()).await;
+    follower.commit(3, vec![blank(3, 0)]).await;
+    let (connection, own) = (follower.network.new_client(2, &BasicNode::new("n2")).await, Vote::new(3, 1));
+    let seen = [Vote::new(3, 1), Vote::new(4, 1), Vote::new(4, 2)].map(|vote| connection.disowned(vote, &own));
+    assert_eq!(seen, [Vote::new(3, 1), Vote::new(4, 0), Vote::new(4, 2)]);
+}
