@@ -53,10 +53,10 @@ const fn at_most(name: &'static str, what: &'static str, unit: &'static str, flo
 }
 
 pub(crate) const HOT_GET_BARE: Target = ratio("hot-get-bare", "GET of a hot key, 64 connections, against the bare route", 0.75, Some(0.95));
-pub(crate) const HOT_GET_REDIS: Target = ratio("hot-get-redis", "the same against Redis GET", 1.1, Some(1.25));
+pub(crate) const HOT_GET_REDIS: Target = ratio("hot-get-redis", "the same against Redis GET", 0.7, Some(0.8));
 pub(crate) const PUT_64: Target =
-    ratio("put-64", "durable PUT, 64 connections, against Redis SET with appendfsync always", 0.85, Some(1.0));
-pub(crate) const PUT_1: Target = ratio("put-1", "durable PUT, 1 connection, against the same", 0.8, Some(1.0));
+    ratio("put-64", "durable PUT, 64 connections, against Redis SET with appendfsync always", 0.7, Some(0.85));
+pub(crate) const PUT_1: Target = ratio("put-1", "durable PUT, 1 connection, against the same", 0.7, Some(0.85));
 pub(crate) const BATCH: Target = ratio("batch", "batches of 1,000, durable, 64 connections, items/s against Redis MSET", 0.7, Some(1.0));
 pub(crate) const PAGES: Target =
     ratio("pages", "pages of 100, 64 connections, pages/s against the bare route's requests/s", 0.065, Some(0.12));

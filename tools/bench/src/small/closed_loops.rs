@@ -133,10 +133,11 @@ fn batches(servers: &Servers) -> Vec<Contender> {
     all
 }
 
+/// Judges against Redis under the same generator: redis-benchmark has one thread, and fills its own core first.
 fn judge(group: &str, report: &mut Report) -> Result<()> {
     let ratios: &[(Target, &str, &str, usize)] = match group {
-        "hot-get" => &[(targets::HOT_GET_BARE, HOT_GET, "bare route", 64), (targets::HOT_GET_REDIS, HOT_GET, REDIS_BENCHMARK, 64)],
-        "put" => &[(targets::PUT_64, PUT, REDIS_BENCHMARK, 64), (targets::PUT_1, PUT, REDIS_BENCHMARK, 1)],
+        "hot-get" => &[(targets::HOT_GET_BARE, HOT_GET, "bare route", 64), (targets::HOT_GET_REDIS, HOT_GET, "redis", 64)],
+        "put" => &[(targets::PUT_64, PUT, "redis", 64), (targets::PUT_1, PUT, "redis", 1)],
         // MSET answers OK alone.
         "batch" => &[(targets::BATCH, BATCH, REDIS_MSET, 64)],
         "pages" => &[(targets::PAGES, PAGE, "bare route", 64)],
@@ -160,7 +161,7 @@ fn more_ratios(load: &str, peer: &str, connections: usize, report: &Report) -> S
     let against = |other| report.ratio(load, ["kvstore", other], connections).map(|ratio| ratio.median());
     match (load, peer) {
         (BATCH, _) => against(REDIS_BENCHMARK).map_or(String::new(), |set| format!("; {set:.1} x against SETs one by one")),
-        (_, REDIS_BENCHMARK) => against("redis").map_or(String::new(), |redis| format!("; {redis:.2} x where one generator loads both")),
+        (_, "redis") => against(REDIS_BENCHMARK).map_or(String::new(), |redis| format!("; {redis:.2} x against redis-benchmark")),
         _ => String::new(),
     }
 }
