@@ -3,20 +3,15 @@
 use axum::extract::Request;
 use http::StatusCode;
 use kvstore_service::{MembershipChange, Right, StoreError};
-use kvstore_types::json_fault;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::tokens::document;
 use crate::{
     operation::MEMBERS,
     problem::{Faults, Kind, Problem},
-    request::{
-        body::{self, Limit},
-        headers::expect_json,
-        query::Query,
-    },
+    request::query::Query,
     response::{Response, headers},
-    serializers::json,
     state::Api,
 };
 
@@ -120,7 +115,7 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
     responses((status = 204, description = "It is a part of the cluster")),
 )]
 pub(crate) async fn add_member(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let NewMember { url, replaces } = receive(api, request).await?;
+    let NewMember { url, replaces } = document(api, request).await?;
     let replaces = replaces.map(|id| parse_id(&id).ok_or_else(|| fault("/replaces", NO_ID.to_owned()))).transpose()?;
     api.service.change_members(MembershipChange::Add { url: address(&url, api.options.scheme()), replaces }).await?;
     Ok(headers::no_content())
@@ -155,21 +150,10 @@ pub(crate) async fn remove_member(api: &Api<'_>, request: Request) -> Result<Res
     responses((status = 204, description = "It leads")),
 )]
 pub(crate) async fn move_lead(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let NewLeader { id } = receive(api, request).await?;
+    let NewLeader { id } = document(api, request).await?;
     let id = parse_id(&id).ok_or_else(|| fault("/id", NO_ID.to_owned()))?;
     api.service.change_members(MembershipChange::Lead { id }).await?;
     Ok(headers::no_content())
-}
-
-async fn receive<T: DeserializeOwned>(api: &Api<'_>, request: Request) -> Result<T, Problem> {
-    let (parts, body) = request.into_parts();
-    Query::parse(parts.uri.query(), &[])?;
-    expect_json(&parts.headers)?;
-    let limit = Limit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
-    let received = body::receive(api, &parts.headers, body, limit).await?;
-    let text = json::text(&received.bytes)?;
-    json::check_syntax(text)?;
-    serde_json::from_str(text).map_err(|error| fault("", json_fault(&error)))
 }
 
 fn fault(pointer: &str, detail: String) -> Problem {

@@ -82,13 +82,11 @@ pub(crate) struct TokenBody {
     #[schema(example = "metrics")]
     name: String,
     /// Of `read`, `write`, `admin` and `metrics`, at least one. Needed unless there are `grants`.
-    #[schema(nullable = false)]
     rights: Option<Vec<String>>,
     /// What the keys begin with that it is good for; left out for all keys.
     #[serde(default)]
     prefixes: Vec<Box<str>>,
     /// In place of `rights` and `prefixes`, for rights that differ by prefix: 1 to 16 grants.
-    #[schema(nullable = false)]
     grants: Option<Vec<Grant>>,
     /// Seconds after which it ends.
     ttl: Option<u64>,

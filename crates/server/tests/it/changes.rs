@@ -198,7 +198,7 @@ fn who_does_not_wait_reads_changes_also_while_as_many_wait_as_may() {
     expect_exit(&server.client(&["put", "a", "x"], b""), 0);
     assert_eq!(changes(&server, &format!("cursor={place}"))["changes"][0]["key"], "a");
     let refused = server.http_get(&format!("/kv-store/v1/changes/?cursor={place}&wait=1"));
-    assert!(refused.starts_with("HTTP/1.1 503 ") && refused.contains("too many clients wait for changes"), "{refused}");
+    assert!(refused.starts_with("HTTP/1.1 503 ") && refused.contains(r#""reason":"too_many_listeners""#), "{refused}");
     server.stop();
 }
 

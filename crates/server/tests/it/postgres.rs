@@ -170,7 +170,7 @@ fn while_all_connections_are_in_use_requests_are_put_off_and_no_restart_is_neede
         assert!(head.starts_with("http/1.1 503") && head.contains("retry-after:"), "{answer}");
     }
     // Pages share no connection, as reads of single keys do.
-    let in_use = "all connections to the database are in use";
+    let in_use = r#""reason":"database_busy""#;
     assert!(answers.iter().any(|answer| answer.contains(in_use)), "{answers:?}");
     link.heal();
     eventually("it serves again", || server.http_get("/kv-store/v1/kv/k/").contains("200 OK"));

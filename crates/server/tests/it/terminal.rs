@@ -111,7 +111,7 @@ fn errors_cannot_steer_the_terminal() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let file = dir.path().join("lines");
-    std::fs::write(&file, "{\"key\":\"a\",\"a\u{9b}31m\u{202e}\u{7f}\":1}\n").expect("a file");
+    std::fs::write(&file, "{\"key\":\"b\",\"value\":1}\n{\"key\":\"a\",\"a\u{9b}31m\u{202e}\u{7f}\":1}\n").expect("a file");
     let file = file.display();
     for (command, code, said) in [
         (format!("import '{file}' --dry-run"), 2, r"a\u{9b}31m\u{202e}\u{7f}"),
