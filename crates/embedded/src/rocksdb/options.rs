@@ -15,6 +15,8 @@ use rustix::fs::{Mode, OFlags};
 use super::families::{ENTRIES, FAMILIES, VALUES};
 use crate::disk::file_system::keeps_preallocated;
 
+/// Each start makes a manifest. On a nearly full disk the default of 4 MiB takes all that is left, and the next file fails.
+const MANIFEST_PREALLOCATED_BYTES: usize = 64 << 10;
 /// Larger values lie in files of their own (BlobDB), which tables point into.
 const BLOB_BYTES_MIN: u64 = 64 << 10;
 /// The share of these files, the oldest first, that compaction copies what is in use out of.
@@ -76,6 +78,7 @@ impl Resources {
         }
         options.set_env(&env);
         options.create_if_missing(true);
+        options.set_manifest_preallocation_size(MANIFEST_PREALLOCATED_BYTES);
         options.create_missing_column_families(true);
         options.set_write_buffer_manager(&write_buffers);
         // There is no log of RocksDB's own, so tables of all families must tell of the same writes.
