@@ -141,10 +141,10 @@ mod tests {
 
     #[test]
     fn a_ratio_is_judged_at_its_floor_and_at_what_to_reach_for() {
-        assert_eq!(PUT_64.judge(0.84), Verdict::NotMet);
-        assert_eq!(PUT_64.judge(0.85), Verdict::Met);
-        assert_eq!(PUT_64.judge(0.99), Verdict::Met);
-        assert_eq!(PUT_64.judge(1.0), Verdict::Reached);
+        assert_eq!(PUT_64.judge(0.69), Verdict::NotMet);
+        assert_eq!(PUT_64.judge(0.7), Verdict::Met);
+        assert_eq!(PUT_64.judge(0.84), Verdict::Met);
+        assert_eq!(PUT_64.judge(0.85), Verdict::Reached);
     }
 
     #[test]

@@ -218,12 +218,12 @@ mod tests {
     #[test]
     fn the_table_and_the_json_say_the_same() {
         let mut report = report();
-        report.judge(targets::PUT_64, 0.9, "900 against 1000");
+        report.judge(targets::PUT_64, 0.8, "800 against 1000");
         report.not_run(targets::REOPEN, "no time");
         let mut text = Vec::new();
         report.print(&mut text).unwrap();
         let text = String::from_utf8(text).unwrap();
-        for part in ["0.900 x", ">= 0.85 x", ">= 1 x", "900 against 1000", "NOT RUN", "no time"] {
+        for part in ["0.800 x", ">= 0.7 x", ">= 0.85 x", "800 against 1000", "NOT RUN", "no time"] {
             assert!(text.contains(part), "{part} in {text}");
         }
         let json = serde_json::to_value(&report).unwrap();
