@@ -196,6 +196,8 @@ async fn redis_started_again_with_old_data() {
     let (backing_store, one, other) = two_nodes(&redis).await;
     one.put("k", "old").await;
     assert_eq!(other.warm(&backing_store, "k").await.as_deref(), Some("old"));
+    // It must not expire while Redis is down.
+    ask::<()>(&redis, &["PERSIST", "kv:k"]).await;
     ask::<()>(&redis, &["SAVE"]).await;
     one.put("k", "new").await;
     redis.kill().expect("Redis ends");
