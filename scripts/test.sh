@@ -46,13 +46,18 @@ step() {
 
 documented() { RUSTDOCFLAGS="-D warnings" cargo doc --no-deps "${flags[@]}"; }
 
+# A mount namespace that a test makes meanwhile would copy the torture's mounts, and keep a disk in use whose power is cut.
+with_private_mounts() {
+    if unshare --mount true 2>/dev/null; then unshare --mount "$@"; else "$@"; fi
+}
+
 steps_beside() {
     step schemathesis scripts/schemathesis.sh
     step packaging scripts/check-packaging.sh
     step "the Debian package" scripts/test-package.sh "$built/kvstore"
-    step "short torture" "$built/kvstore-torture" short
+    step "short torture" with_private_mounts "$built/kvstore-torture" short
     step "short torture over PostgreSQL" "$built/kvstore-torture" postgres --restarts 4 --histories 1
-    step "short torture of a cluster" "$built/kvstore-torture" cluster --failovers 2 --handovers 2 --rate 200 \
+    step "short torture of a cluster" with_private_mounts "$built/kvstore-torture" cluster --failovers 2 --handovers 2 --rate 200 \
         --rounds 3 --seed 1 --faults all-killed,power-cut,leader-isolated,node-paused,node-replaced,lead-moved
     # Everything that is measured, for a moment: whether it works, not how fast it is.
     step "short bench" "$built/kvstore-bench" --quick \
