@@ -16,6 +16,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kvstore-types", &[]),
     ("kvstore-tls", &[]),
     ("kvstore-net", &[]),
+    ("kvstore-objects", &["kvstore-tls"]),
     ("kvstore-storage", &["kvstore-types"]),
     ("kvstore-embedded", &["kvstore-storage", "kvstore-types"]),
     ("kvstore-postgres", &["kvstore-storage", "kvstore-tls", "kvstore-types"]),
@@ -29,6 +30,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kvstore-api",
             "kvstore-client",
             "kvstore-embedded",
+            "kvstore-objects",
             "kvstore-postgres",
             "kvstore-resp",
             "kvstore-service",
@@ -47,6 +49,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 /// Arrows of tests alone.
 const TEST_ARROWS: &[(&str, &[&str])] = &[
     ("kvstore-net", &["kvstore-tls"]),
+    ("kvstore-objects", &["kvstore-testkit"]),
     ("kvstore-embedded", &["kvstore-conformance", "kvstore-testkit"]),
     ("kvstore-postgres", &["kvstore-conformance", "kvstore-embedded", "kvstore-testkit"]),
     ("kvstore-service", &["kvstore-embedded"]),
@@ -56,7 +59,7 @@ const TEST_ARROWS: &[(&str, &[&str])] = &[
 
 const HTTP_CRATES: &[&str] =
     &["axum", "axum-server", "http", "http-body", "http-body-util", "hyper", "hyper-util", "reqwest", "tower", "tower-http", "utoipa"];
-const KNOW_HTTP: &[&str] = &["kvstore-api", "kvstore-client", "kvstore-bench", "kvstore-torture"];
+const KNOW_HTTP: &[&str] = &["kvstore-api", "kvstore-client", "kvstore-objects", "kvstore-bench", "kvstore-torture"];
 const KNOW_ROCKSDB: &[&str] = &["kvstore-embedded"];
 const READ_ENVIRONMENT: &[&str] = &["crates/server/", "tools/"];
 /// The crates with backends, each with an `open.rs`.
@@ -147,7 +150,7 @@ fn crates_depend_only_along_the_arrows() {
 }
 
 #[test]
-fn only_the_api_the_client_and_the_tools_know_http() {
+fn only_the_api_the_clients_and_the_tools_know_http() {
     let mut faults = Vec::new();
     for (_, manifest) in crates() {
         let http = dependencies(&manifest, ALL).into_iter().filter(|to| HTTP_CRATES.contains(to)).collect::<Vec<_>>();
@@ -155,7 +158,7 @@ fn only_the_api_the_client_and_the_tools_know_http() {
             faults.push(format!("{} depends on {http:?}", name(&manifest)));
         }
     }
-    none(faults, "HTTP belongs to api and client");
+    none(faults, "HTTP belongs to api, client and objects");
 }
 
 #[test]

@@ -1,0 +1,60 @@
+//! The variables of AWS's tools, as values: keys, roles, endpoint, region. Must not read the environment itself.
+
+use std::{collections::BTreeMap, fmt};
+
+const VARIABLES: &[&str] = &[
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
+    "AWS_ENDPOINT_URL_STS",
+    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST",
+    "AWS_CA_BUNDLE",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_ROLE_ARN",
+    "AWS_ROLE_SESSION_NAME",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+    "AWS_METADATA_ENDPOINT",
+    "AWS_EC2_METADATA_SERVICE_ENDPOINT",
+    "AWS_EC2_METADATA_DISABLED",
+    "https_proxy",
+    "HTTPS_PROXY",
+    "no_proxy",
+    "NO_PROXY",
+];
+
+/// How object storage is reached, and with which credentials. A directory needs none of it.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Access(BTreeMap<&'static str, String>);
+
+impl Access {
+    /// Takes the variables that `lookup` knows. White space around a value is dropped, such as the CR of a file written on Windows,
+    /// and an empty variable is not set. Values are checked by [`open`](crate::open).
+    pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Self {
+        let values = VARIABLES.iter().filter_map(|&name| Some((name, lookup(name)?.trim().to_owned())));
+        Self(values.filter(|(_, value)| !value.is_empty()).collect())
+    }
+}
+
+/// Names alone: addresses, too, can hold passwords.
+impl fmt::Debug for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Access").field(&self.0.keys()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn debug_shows_no_value() {
+        let shown = format!("{:?}", Access::from_variables(|_| Some("hidden".into())));
+        assert!(shown.contains("AWS_SECRET_ACCESS_KEY") && !shown.contains("hidden"), "{shown}");
+    }
+}

@@ -1,0 +1,199 @@
+//! The blocking file operations of a directory of objects, and the sentences for their errors.
+
+use std::{
+    fs::{self, DirBuilder, File, Metadata},
+    io::{self, ErrorKind},
+    os::unix::fs::{DirBuilderExt, FileExt},
+    path::{Path as FilePath, PathBuf},
+    time::Duration,
+};
+
+use object_store::{Error, Extensions, ListResult, ObjectMeta, PutPayload, Result, path::Path};
+use tempfile::{NamedTempFile, TempPath};
+
+use crate::{
+    failure::{Failure, Fault},
+    place::PlaceError,
+};
+
+/// The folder of unfinished uploads. Like every name that begins with a dot, it is not listed.
+const STAGING: &str = ".uploads";
+/// An upload that has not grown for so long was cut off.
+const STAGED_AGE_MAX: Duration = Duration::from_secs(3600);
+
+#[derive(Debug)]
+pub(super) struct Files {
+    root: PathBuf,
+}
+
+impl Files {
+    pub(super) fn open(root: &FilePath) -> Result<Self, PlaceError> {
+        let shown = root.display();
+        match std::path::absolute(root).and_then(|root| Ok((fs::metadata(&root)?, root))) {
+            Ok((metadata, root)) if metadata.is_dir() => Ok(Self { root }),
+            Ok(_) => Err(PlaceError::new(format!("{shown} is not a directory"))),
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(PlaceError::new(absent(root))),
+            Err(error) => Err(PlaceError::new(format!("can't open {shown}: {error}"))),
+        }
+    }
+
+    pub(super) fn root(&self) -> &FilePath {
+        &self.root
+    }
+
+    /// A new file without an object's name, which its owner alone can read.
+    pub(super) fn stage(&self) -> Result<(File, TempPath)> {
+        let folder = self.root.join(STAGING);
+        let staged = create_folder(&folder).and_then(|()| NamedTempFile::new_in(&folder));
+        let (file, path) = staged.map_err(|error| self.failure("write to", &error))?.into_parts();
+        // The next upload tries again.
+        let _ = remove_abandoned(&folder, &file);
+        Ok((file, path))
+    }
+
+    pub(super) fn write(&self, file: &File, mut offset: u64, payload: &PutPayload) -> Result<()> {
+        for chunk in payload {
+            file.write_all_at(chunk, offset).map_err(|error| self.failure("write to", &error))?;
+            offset += chunk.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Gives a staged file its name. It then outlasts a power cut.
+    pub(super) fn publish(&self, file: &File, staged: TempPath, location: &Path) -> Result<()> {
+        let path = self.path(location);
+        let folders: Vec<_> = path.ancestors().skip(1).take(location.parts_count()).collect();
+        let publish = || {
+            file.sync_all()?;
+            // All but the root, which may have been unmounted.
+            folders.iter().rev().skip(1).try_for_each(|folder| create_folder(folder))?;
+            staged.persist(&path)?;
+            folders.iter().try_for_each(|folder| File::open(folder)?.sync_all())
+        };
+        publish().map_err(|error| self.failure("write to", &error))
+    }
+
+    pub(super) fn open_object(&self, location: Path) -> Result<(File, ObjectMeta)> {
+        let path = self.path(&location);
+        // Asked first, since opening a pipe would wait.
+        let file = fs::metadata(&path).and_then(|found| if found.is_file() { File::open(&path) } else { Err(ErrorKind::NotFound.into()) });
+        match file.and_then(|file| Ok((describe(location.clone(), &file.metadata()?)?, file))) {
+            Ok((meta, file)) => Ok((file, meta)),
+            Err(error) if self.is_absent_object(&error) => {
+                let source = Failure { fault: Fault::Wrong, message: format!("{} is missing", path.display()) }.into();
+                Err(Error::NotFound { path: location.to_string(), source })
+            }
+            Err(error) => Err(self.failure("read", &error)),
+        }
+    }
+
+    /// An object that is not there counts as deleted, as in S3. Deletions reach the disk in their order.
+    pub(super) fn delete(&self, location: &Path) -> Result<()> {
+        let path = self.path(location);
+        match fs::remove_file(&path).and_then(|()| File::open(path.parent().unwrap_or(&self.root))?.sync_all()) {
+            Err(error) if !self.is_absent_object(&error) => Err(self.failure("delete in", &error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// All objects under a prefix, in the order of their names.
+    pub(super) fn list(&self, prefix: &Path) -> Result<Vec<ObjectMeta>> {
+        let (mut objects, mut folders) = (Vec::new(), vec![prefix.clone()]);
+        while let Some(folder) = folders.pop() {
+            let level = self.read_folder(&folder)?;
+            objects.extend(level.objects);
+            folders.extend(level.common_prefixes);
+        }
+        objects.sort_by(|left, right| left.location.cmp(&right.location));
+        Ok(objects)
+    }
+
+    /// The objects directly under a prefix, and the folders there that hold any.
+    pub(super) fn list_level(&self, prefix: &Path) -> Result<ListResult> {
+        let mut level = self.read_folder(prefix)?;
+        for folder in std::mem::take(&mut level.common_prefixes) {
+            if self.holds_object(&folder)? {
+                level.common_prefixes.push(folder);
+            }
+        }
+        level.common_prefixes.sort();
+        level.objects.sort_by(|left, right| left.location.cmp(&right.location));
+        Ok(level)
+    }
+
+    pub(super) fn failure(&self, action: &str, error: &io::Error) -> Error {
+        let root = self.root.display();
+        let (fault, message) = match error.kind() {
+            ErrorKind::NotFound if !self.root.exists() => (Fault::Wrong, absent(&self.root)),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                (Fault::Unreachable, format!("{root} is full; make room there, or shorten --archive-keep"))
+            }
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => (Fault::Wrong, format!("can't {action} {root}: {error}")),
+            _ => (Fault::Unreachable, format!("can't {action} {root}: {error}")),
+        };
+        Failure { fault, message }.into()
+    }
+
+    fn path(&self, location: &Path) -> PathBuf {
+        self.root.join(location.as_ref())
+    }
+
+    fn is_absent_object(&self, error: &io::Error) -> bool {
+        matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) && self.root.is_dir()
+    }
+
+    fn holds_object(&self, prefix: &Path) -> Result<bool> {
+        let level = self.read_folder(prefix)?;
+        level.common_prefixes.iter().try_fold(!level.objects.is_empty(), |found, folder| Ok(found || self.holds_object(folder)?))
+    }
+
+    fn read_folder(&self, prefix: &Path) -> Result<ListResult> {
+        let mut level = ListResult { common_prefixes: Vec::new(), objects: Vec::new(), extensions: Extensions::new() };
+        let read = fs::read_dir(self.path(prefix)).and_then(|mut entries| entries.try_for_each(|entry| add(&mut level, prefix, &entry?)));
+        match read {
+            Err(error) if !self.is_absent_object(&error) => Err(self.failure("list", &error)),
+            _ => Ok(level),
+        }
+    }
+}
+
+fn add(level: &mut ListResult, prefix: &Path, entry: &fs::DirEntry) -> io::Result<()> {
+    let name = entry.file_name();
+    let name = name.to_str().filter(|name| !name.starts_with('.') && *name != "lost+found");
+    let Some(location) = name.and_then(|name| Path::parse(format!("{prefix}/{name}")).ok()) else { return Ok(()) };
+    // Links are followed: a folder may have been moved to another disk.
+    match fs::metadata(entry.path()) {
+        Ok(metadata) if metadata.is_dir() => level.common_prefixes.push(location),
+        Ok(metadata) if metadata.is_file() => level.objects.push(describe(location, &metadata)?),
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    Ok(())
+}
+
+fn describe(location: Path, metadata: &Metadata) -> io::Result<ObjectMeta> {
+    Ok(ObjectMeta { location, last_modified: metadata.modified()?.into(), size: metadata.len(), e_tag: None, version: None })
+}
+
+fn create_folder(path: &FilePath) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        created => created,
+    }
+}
+
+/// Ages are measured against a new file, so by the clock of a share's server.
+fn remove_abandoned(folder: &FilePath, new: &File) -> io::Result<()> {
+    let now = new.metadata()?.modified()?;
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if now.duration_since(entry.metadata()?.modified()?).is_ok_and(|age| age > STAGED_AGE_MAX) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+fn absent(root: &FilePath) -> String {
+    format!("there is no directory {}; make or mount it, or correct its name", root.display())
+}

@@ -1,0 +1,143 @@
+//! A directory as an [`ObjectStore`], for an archive on another disk or a network share. An object is a file, synced before it has its name.
+//!
+//! `object_store`'s own `LocalFileSystem` does not fit: it creates a root that has gone, lists such a root as empty, fails at a disk's
+//! `lost+found`, and never removes the files of uploads that a kill cut off.
+
+mod files;
+
+use std::{fmt, fs::File, os::unix::fs::FileExt, sync::Arc};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::{
+    FutureExt, StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use object_store::{
+    Attributes, CopyOptions, Error, Extensions, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, UploadPart, path::Path,
+};
+use tempfile::TempPath;
+
+use self::files::Files;
+use crate::place::PlaceError;
+
+const READ_BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Directory(Arc<Files>);
+
+impl Directory {
+    pub(crate) fn open(root: &std::path::Path) -> Result<Self, PlaceError> {
+        Files::open(root).map(|files| Self(Arc::new(files)))
+    }
+
+    async fn blocking<T: Send + 'static>(self, work: impl FnOnce(&Files) -> Result<T> + Send + 'static) -> Result<T> {
+        tokio::task::spawn_blocking(move || work(&self.0)).await?
+    }
+
+    fn unsupported(&self, operation: &str) -> Error {
+        Error::NotImplemented { operation: operation.into(), implementer: self.to_string() }
+    }
+}
+
+impl fmt::Display for Directory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.root().display().fmt(f)
+    }
+}
+
+#[async_trait]
+impl ObjectStore for Directory {
+    async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
+        if options.mode != PutMode::Overwrite {
+            return Err(self.unsupported("a conditional write"));
+        }
+        let location = location.clone();
+        let put = self.clone().blocking(move |files| {
+            let (file, staged) = files.stage()?;
+            files.write(&file, 0, &payload)?;
+            files.publish(&file, staged, &location)
+        });
+        put.await.map(|()| stored())
+    }
+
+    async fn put_multipart_opts(&self, location: &Path, _: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
+        let (file, staged) = self.clone().blocking(Files::stage).await?;
+        Ok(Box::new(Upload { directory: self.clone(), location: location.clone(), file: Arc::new(file), staged: Some(staged), length: 0 }))
+    }
+
+    async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
+        let location = location.clone();
+        let (file, meta) = self.clone().blocking(move |files| files.open_object(location)).await?;
+        options.check_preconditions(&meta)?;
+        let range = options.range.map_or(Ok(0..meta.size), |range| range.as_range(meta.size));
+        let range = range.map_err(|source| Error::Generic { store: "archive", source: source.into() })?;
+        let (directory, file, end) = (self.clone(), Arc::new(file), range.end);
+        let chunks = stream::iter(range.clone().step_by(READ_BYTES_MAX as usize)).then(move |offset| {
+            let file = Arc::clone(&file);
+            directory.clone().blocking(move |files| {
+                let mut chunk = vec![0; (end - offset).min(READ_BYTES_MAX) as usize];
+                file.read_exact_at(&mut chunk, offset).map_err(|error| files.failure("read", &error))?;
+                Ok(Bytes::from(chunk))
+            })
+        });
+        let payload = GetResultPayload::Stream(chunks.boxed());
+        Ok(GetResult { payload, meta, range, attributes: Attributes::new(), extensions: Extensions::new() })
+    }
+
+    fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+        let directory = self.clone();
+        locations.and_then(move |location| directory.clone().blocking(|files| files.delete(&location).map(|()| location))).boxed()
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        let prefix = prefix.cloned().unwrap_or_default();
+        let objects = self.clone().blocking(move |files| files.list(&prefix));
+        stream::once(objects).map_ok(|objects| stream::iter(objects).map(Ok)).try_flatten().boxed()
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        let prefix = prefix.cloned().unwrap_or_default();
+        self.clone().blocking(move |files| files.list_level(&prefix)).await
+    }
+
+    async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {
+        Err(self.unsupported("a copy"))
+    }
+}
+
+/// An upload in parts. Its file is removed unless it is completed.
+#[derive(Debug)]
+struct Upload {
+    directory: Directory,
+    location: Path,
+    file: Arc<File>,
+    /// None once it is completed or aborted.
+    staged: Option<TempPath>,
+    length: u64,
+}
+
+#[async_trait]
+impl MultipartUpload for Upload {
+    fn put_part(&mut self, part: PutPayload) -> UploadPart {
+        let (file, offset) = (Arc::clone(&self.file), self.length);
+        self.length += part.content_length() as u64;
+        self.directory.clone().blocking(move |files| files.write(&file, offset, &part)).boxed()
+    }
+
+    async fn complete(&mut self) -> Result<PutResult> {
+        let staged = self.staged.take().ok_or_else(|| self.directory.unsupported("completing an upload that has ended"))?;
+        let (file, location) = (Arc::clone(&self.file), self.location.clone());
+        self.directory.clone().blocking(move |files| files.publish(&file, staged, &location)).await.map(|()| stored())
+    }
+
+    async fn abort(&mut self) -> Result<()> {
+        let staged = self.staged.take();
+        Ok(tokio::task::spawn_blocking(|| drop(staged)).await?)
+    }
+}
+
+fn stored() -> PutResult {
+    PutResult { e_tag: None, version: None, extensions: Extensions::new() }
+}

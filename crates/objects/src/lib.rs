@@ -1,0 +1,30 @@
+//! Object storage: the places where an archive is kept, each as an [`ObjectStore`], and what their failures mean.
+//!
+//! Knows S3 and directories. Must not know what an archive holds, nor read the environment.
+
+mod access;
+mod directory;
+mod failure;
+mod place;
+
+use std::sync::Arc;
+
+use object_store::ObjectStore;
+
+pub use access::Access;
+pub use failure::{Fault, fault, message};
+pub use place::{Place, PlaceError};
+
+/// The objects at a place, named from its path on. Sends no request.
+///
+/// An operation fails with `NotFound` where the place is there and the object is not. Every other error is `Generic`, and its source
+/// is a sentence for the operator: see [`message`] and [`fault`].
+///
+/// # Errors
+/// The directory is not there, or the variables can't be used.
+pub fn open(place: &Place, _access: &Access) -> Result<Arc<dyn ObjectStore>, PlaceError> {
+    match place.directory() {
+        Some(root) => Ok(Arc::new(directory::Directory::open(root)?)),
+        None => Err(PlaceError::new(format!("{place} is no directory, and this version keeps archives in directories alone"))),
+    }
+}

@@ -1,0 +1,5 @@
+//! Places as their users see them: through `open` and the trait.
+#![allow(clippy::unwrap_used, reason = "helpers of tests fail loudly")]
+
+mod contract;
+mod directory;
