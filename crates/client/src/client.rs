@@ -9,7 +9,7 @@ use std::{
 use kvstore_tls::Trust;
 use kvstore_types::limits;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 
 use crate::{
     AddressError, ClientError,
@@ -148,7 +148,5 @@ fn tls(address: &Address, options: &ClientOptions) -> Result<ClientConfig, Strin
     if address.is_encrypted() {
         return kvstore_tls::client_config(options.ca_file.as_deref().map_or(Trust::System, Trust::File));
     }
-    let builder = ClientConfig::builder_with_provider(kvstore_tls::provider()).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
-    Ok(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
+    kvstore_tls::config_without_authorities()
 }

@@ -2,6 +2,10 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use url::Url;
+
+use crate::place::PlaceError;
+
 const VARIABLES: &[&str] = &[
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
@@ -38,6 +42,34 @@ impl Access {
     pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Self {
         let values = VARIABLES.iter().filter_map(|&name| Some((name, lookup(name)?.trim().to_owned())));
         Self(values.filter(|(_, value)| !value.is_empty()).collect())
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        debug_assert!(VARIABLES.contains(&name), "{name} is not read");
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// The first of some variables that is set, with its name.
+    pub(crate) fn first(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
+        names.iter().find_map(|&name| Some((name, self.get(name)?)))
+    }
+
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, PlaceError> {
+        match self.get(name).map(str::to_ascii_lowercase).as_deref() {
+            Some("true" | "1" | "yes" | "on") => Ok(true),
+            Some("false" | "0" | "no" | "off") | None => Ok(false),
+            Some(other) => Err(PlaceError::new(format!("{name} is {other:?}; give true or false"))),
+        }
+    }
+
+    /// The first of some variables that is set, as a URL.
+    pub(crate) fn url(&self, names: &[&'static str]) -> Result<Option<Url>, PlaceError> {
+        let Some((name, text)) = self.first(names) else { return Ok(None) };
+        let url = Url::parse(text).ok().filter(|url| {
+            matches!(url.scheme(), "http" | "https") && !url.authority().contains('@') && url.as_str().parse::<http::Uri>().is_ok()
+        });
+        url.map(Some)
+            .ok_or_else(|| PlaceError::new(format!("{name} is no address; give https://HOST or http://HOST:PORT, without a password")))
     }
 }
 

@@ -34,6 +34,16 @@ pub(crate) struct Failure {
     pub(crate) message: String,
 }
 
+impl Failure {
+    pub(crate) const fn wrong(message: String) -> Self {
+        Self { fault: Fault::Wrong, message }
+    }
+
+    pub(crate) const fn unreachable(message: String) -> Self {
+        Self { fault: Fault::Unreachable, message }
+    }
+}
+
 impl From<Failure> for object_store::Error {
     fn from(failure: Failure) -> Self {
         Self::Generic { store: "archive", source: Box::new(failure) }
@@ -43,4 +53,16 @@ impl From<Failure> for object_store::Error {
 /// The first error of a type in a chain of sources.
 pub(crate) fn cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
     std::iter::successors(Some(error), |&error| error.source()).find_map(|error| error.downcast_ref())
+}
+
+/// The innermost cause of an error, on one line and of a length that a log can take.
+pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
+    let root = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
+    one_line(&root.to_string())
+}
+
+/// Text from another machine, made fit for a message.
+pub(crate) fn one_line(text: &str) -> String {
+    const CHARS_MAX: usize = 300;
+    text.trim().chars().take(CHARS_MAX).map(|character| if character.is_control() { ' ' } else { character }).collect()
 }

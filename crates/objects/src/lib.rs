@@ -6,10 +6,13 @@ mod access;
 mod directory;
 mod failure;
 mod place;
+mod s3;
 
 use std::sync::Arc;
 
 use object_store::ObjectStore;
+
+use crate::place::Location;
 
 pub use access::Access;
 pub use failure::{Fault, fault, message};
@@ -22,9 +25,9 @@ pub use place::{Place, PlaceError};
 ///
 /// # Errors
 /// The directory is not there, or the variables can't be used.
-pub fn open(place: &Place, _access: &Access) -> Result<Arc<dyn ObjectStore>, PlaceError> {
-    match place.directory() {
-        Some(root) => Ok(Arc::new(directory::Directory::open(root)?)),
-        None => Err(PlaceError::new(format!("{place} is no directory, and this version keeps archives in directories alone"))),
-    }
+pub fn open(place: &Place, access: &Access) -> Result<Arc<dyn ObjectStore>, PlaceError> {
+    Ok(match &place.0 {
+        Location::Directory(root) => Arc::new(directory::Directory::open(root)?),
+        Location::Bucket { name, prefix } => Arc::new(s3::open(place, name, prefix, access)?),
+    })
 }

@@ -12,7 +12,7 @@ use rustls::{
     pki_types::{CertificateDer, pem::PemObject},
 };
 
-pub use verifier::{Trust, client_config, verifier};
+pub use verifier::{Trust, client_config, config_without_authorities, verifier};
 
 /// The one provider.
 #[must_use]

@@ -6,7 +6,7 @@
 use std::{path::Path, sync::Arc};
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
         WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -37,6 +37,16 @@ pub fn client_config(trust: Trust<'_>) -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
     Ok(builder.dangerous().with_custom_certificate_verifier(verifier(trust)?).with_no_client_auth())
+}
+
+/// Settings that trust no server, for an HTTP client that needs some though it uses no TLS: a machine may have no certificates.
+///
+/// # Errors
+/// One sentence.
+pub fn config_without_authorities() -> Result<ClientConfig, String> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
+    Ok(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
 }
 
 /// What verifies certificates in such settings.

@@ -1,13 +1,15 @@
 //! Servers for tests: PostgreSQL, PgBouncer, Redis, nginx and Prometheus from Debian's packages, each in a temporary folder and on free ports of loopback;
-//! a link between a client and a server that can be broken; and the processes of `kvstore serve` that are measured and killed.
+//! an S3 server from PyPI; a link between a client and a server that can be broken; and the processes of `kvstore serve` that are measured and killed.
 //!
 //! A server ends with the value that started it, and those of Debian's packages with its process too where that one is killed: nothing is
-//! left running, and no folder is left behind but a new cluster's files in the user's cache. Of kvstore it knows the command line only.
+//! left running, and no folder is left behind but a new cluster's files and moto in the user's cache. Of kvstore it knows the command line only.
 
+mod cache;
 mod certificates;
 mod guard;
 mod launch;
 mod nginx;
+mod object_storage;
 mod pgbouncer;
 mod postgres;
 mod process;
@@ -20,6 +22,7 @@ pub use certificates::{Authority, Issued};
 pub use guard::Signal;
 pub use launch::Launch;
 pub use nginx::Nginx;
+pub use object_storage::{Answer, Moto, Request, StorageProxy, Treatment};
 pub use pgbouncer::{PgBouncer, PoolMode};
 pub use postgres::{Postgres, PostgresOptions, Syncing};
 pub use process::{Process, reap};

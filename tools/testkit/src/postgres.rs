@@ -15,6 +15,7 @@ use anyhow::{Context, Result, bail};
 use rustix::process::geteuid;
 
 use crate::{
+    cache::cache,
     certificates::Issued,
     guard::{Guarded, Signal},
     wait::{free_port, wait_until},
@@ -278,7 +279,7 @@ fn make_files(data: &Path) -> Result<()> {
     let initdb = binary("initdb")?;
     let options = ["--username=postgres", "--auth=trust", "--encoding=UTF8", "--locale=C.UTF-8", "--no-sync"];
     let made_by = format!("{}{}{}", geteuid().as_raw(), initdb.display(), options.concat());
-    let kept = cache().map(|cache| cache.join(made_by.replace('/', "-")));
+    let kept = cache("postgres").map(|cache| cache.join(made_by.replace('/', "-")));
     if let Some(kept) = kept.as_ref().filter(|kept| kept.exists()) {
         return copy_files(kept, data);
     }
@@ -302,11 +303,6 @@ fn keep_files(data: &Path, kept: &Path) -> Result<()> {
     rustix::fs::syncfs(fs::File::open(&copy)?)?;
     // Another process may have been first.
     Ok(fs::rename(&copy, kept)?)
-}
-
-fn cache() -> Option<PathBuf> {
-    let cache = std::env::var_os("XDG_CACHE_HOME").filter(|cache| !cache.is_empty()).map(PathBuf::from);
-    Some(cache.or_else(|| Some(std::env::home_dir()?.join(".cache")))?.join("kvstore/postgres"))
 }
 
 fn copy_files(from: &Path, to: &Path) -> Result<()> {

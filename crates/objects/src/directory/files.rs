@@ -80,7 +80,7 @@ impl Files {
         match file.and_then(|file| Ok((describe(location.clone(), &file.metadata()?)?, file))) {
             Ok((meta, file)) => Ok((file, meta)),
             Err(error) if self.is_absent_object(&error) => {
-                let source = Failure { fault: Fault::Wrong, message: format!("{} is missing", path.display()) }.into();
+                let source = Failure::wrong(format!("{} is missing", path.display())).into();
                 Err(Error::NotFound { path: location.to_string(), source })
             }
             Err(error) => Err(self.failure("read", &error)),

@@ -2,4 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail loudly")]
 
 mod contract;
+mod credentials;
 mod directory;
+mod refusals;
+mod s3;
+mod tls;

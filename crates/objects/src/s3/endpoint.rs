@@ -1,0 +1,127 @@
+//! The URL of a bucket, from the variables and a region. No I/O.
+
+use url::{Position, Url};
+
+use crate::{access::Access, place::PlaceError};
+
+/// Asked where no variable names a region. Its answer names the bucket's.
+const FIRST_REGION: &str = "us-east-1";
+const REGION_BYTES_MAX: usize = 63;
+
+#[derive(Debug)]
+pub(super) struct Endpoint {
+    bucket: String,
+    /// None for AWS.
+    custom: Option<Url>,
+    is_virtual_hosted: bool,
+    /// The variable that sets the region, and its value.
+    region: Option<(&'static str, String)>,
+}
+
+impl Endpoint {
+    pub(super) fn new(bucket: &str, access: &Access) -> Result<Self, PlaceError> {
+        let region = access.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
+        if let Some((name, value)) = region.filter(|(_, value)| !is_region(value)) {
+            return Err(PlaceError::new(format!("{name} is {value:?}; give a region such as eu-central-1, or leave it out")));
+        }
+        let endpoint = Self {
+            bucket: bucket.to_owned(),
+            custom: access.url(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])?,
+            is_virtual_hosted: access.flag("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")?,
+            region: region.map(|(name, value)| (name, value.to_owned())),
+        };
+        let url = endpoint.bucket_url(endpoint.first_region());
+        match Url::parse(&url) {
+            Ok(_) => Ok(endpoint),
+            Err(_) => Err(PlaceError::new(format!("{url} is no address; leave AWS_VIRTUAL_HOSTED_STYLE_REQUEST out"))),
+        }
+    }
+
+    pub(super) fn bucket(&self) -> &str {
+        &self.bucket
+    }
+
+    pub(super) fn configured_region(&self) -> Option<(&'static str, &str)> {
+        self.region.as_ref().map(|(name, value)| (*name, value.as_str()))
+    }
+
+    pub(super) fn first_region(&self) -> &str {
+        self.configured_region().map_or(FIRST_REGION, |(_, value)| value)
+    }
+
+    pub(super) fn is_aws(&self) -> bool {
+        let is_of_aws = |host: &str| [".amazonaws.com", ".amazonaws.com.cn"].iter().any(|domain| host.ends_with(domain));
+        self.custom.as_ref().is_none_or(|url| url.host_str().is_some_and(is_of_aws))
+    }
+
+    /// The host, with its port where that is not the usual one.
+    pub(super) fn host(&self, region: &str) -> String {
+        self.custom.as_ref().map_or_else(|| aws_host("s3", region), |url| url.authority().to_owned())
+    }
+
+    /// Without a closing slash.
+    pub(super) fn bucket_url(&self, region: &str) -> String {
+        let (bucket, host) = (&self.bucket, self.host(region));
+        let (scheme, path) =
+            self.custom.as_ref().map_or(("https", ""), |url| (url.scheme(), &url[Position::BeforePath..Position::AfterPath]));
+        let path = path.trim_end_matches('/');
+        if self.is_virtual_hosted {
+            let host = host.strip_prefix(&format!("{bucket}.")).unwrap_or(&host);
+            format!("{scheme}://{bucket}.{host}{path}")
+        } else {
+            // Cloudflare shows the endpoint of R2 with the bucket at its end.
+            let path = path.strip_suffix(&format!("/{bucket}")).unwrap_or(path);
+            format!("{scheme}://{host}{path}/{bucket}")
+        }
+    }
+}
+
+pub(super) fn aws_host(service: &str, region: &str) -> String {
+    format!("{service}.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" })
+}
+
+/// Whether a text can be a region. It becomes a part of a host's name.
+pub(super) fn is_region(text: &str) -> bool {
+    (1..=REGION_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn url(variables: &[(&str, &str)]) -> Result<String, String> {
+        let access = Access::from_variables(|name| Some(variables.iter().find(|(set, _)| *set == name)?.1.to_owned()));
+        Endpoint::new("b", &access).map(|endpoint| endpoint.bucket_url(endpoint.first_region())).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_url_follows_the_variables() {
+        let hosted = ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "True");
+        for (variables, expected) in [
+            (&[][..], "https://s3.us-east-1.amazonaws.com/b"),
+            (&[("AWS_REGION", "eu-central-1\r"), ("AWS_DEFAULT_REGION", "other")], "https://s3.eu-central-1.amazonaws.com/b"),
+            (&[("AWS_REGION", ""), ("AWS_DEFAULT_REGION", "cn-north-1"), hosted], "https://b.s3.cn-north-1.amazonaws.com.cn"),
+            (&[("AWS_ENDPOINT_URL", "http://storage.test:9000/")], "http://storage.test:9000/b"),
+            (&[("AWS_ENDPOINT_URL", "https://storage.test/b")], "https://storage.test/b"),
+            (&[("AWS_ENDPOINT_URL", "https://other.test"), ("AWS_ENDPOINT_URL_S3", "https://s3.test/api")], "https://s3.test/api/b"),
+            (&[("AWS_ENDPOINT_URL", "https://storage.test"), hosted], "https://b.storage.test"),
+            (&[("AWS_ENDPOINT_URL", "https://b.storage.test"), hosted], "https://b.storage.test"),
+        ] {
+            assert_eq!(url(variables).as_deref(), Ok(expected), "{variables:?}");
+        }
+    }
+
+    #[test]
+    fn a_variable_that_cannot_be_used_is_named() {
+        for variables in [
+            &[("AWS_ENDPOINT_URL", "storage.test:9000")][..],
+            &[("AWS_ENDPOINT_URL", "https://key:hidden@storage.test")],
+            &[("AWS_REGION", "storage.test/")],
+            &[("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "perhaps")],
+            &[("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true"), ("AWS_ENDPOINT_URL", "http://127.0.0.1:9000")],
+        ] {
+            let error = url(variables).unwrap_err();
+            assert!(error.contains(variables[0].0) && !error.contains("hidden"), "{variables:?}: {error}");
+        }
+    }
+}

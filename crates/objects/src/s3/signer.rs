@@ -1,0 +1,141 @@
+//! One attempt at a request: sent to the bucket's region, signed, and its answer judged.
+//!
+//! `object_store` would sign a request once for all its attempts, so that the signature expires on a slow line, and for a region that is
+//! known beforehand. Here the region is learnt from the first refusal that names it.
+
+use std::sync::OnceLock;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use http_body_util::BodyExt;
+use object_store::{
+    aws::{AwsAuthorizer, AwsCredential},
+    client::{HttpError, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody, HttpService},
+};
+use ring::digest::{Context, Digest, SHA256};
+
+use super::{
+    credentials::Credentials,
+    endpoint::Endpoint,
+    refusal::{Action, Refusal},
+    transport::{Transport, chunks, not_retried, retried},
+};
+use crate::{
+    failure::{Failure, root_cause},
+    place::Place,
+};
+
+/// A larger body is hashed off the async workers, and is not sent to a region on trial: its refusal could be lost in a reset.
+const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
+const REFUSAL_BYTES_MAX: usize = 64 << 10;
+/// A page has 1,000 names of at most 1 KiB.
+const PAGE_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Debug)]
+pub(super) struct Signer {
+    place: Place,
+    endpoint: Endpoint,
+    credentials: Credentials,
+    transport: Transport,
+    /// Set by a variable, or by the first request that succeeds.
+    region: OnceLock<String>,
+}
+
+impl Signer {
+    pub(super) fn new(place: Place, endpoint: Endpoint, credentials: Credentials, transport: Transport) -> Self {
+        let region = endpoint.configured_region().map_or_else(OnceLock::new, |(_, region)| region.to_owned().into());
+        Self { place, endpoint, credentials, transport, region }
+    }
+
+    /// Sends a request, and once more if the answer names another region.
+    async fn exchange(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        let credential = self.credentials.get().await.map_err(not_retried)?;
+        let (action, digest) = (Action::of(request), digest(request.body()).await?);
+        let mut region = self.region.get().map_or(self.endpoint.first_region(), String::as_str).to_owned();
+        let mut may_move = self.endpoint.configured_region().is_none();
+        loop {
+            let signed = self.sign(request, &region, &credential, &digest).map_err(not_retried)?;
+            let (mut head, body) = self.transport.call(signed).await?.into_parts();
+            if head.status.is_success() && action != Action::List {
+                self.region.get_or_init(|| region);
+                return Ok(HttpResponse::from_parts(head, body));
+            }
+            let body = read(body, if head.status.is_success() { PAGE_BYTES_MAX } else { REFUSAL_BYTES_MAX }).await?;
+            let text = String::from_utf8_lossy(&body);
+            // Any web page would be parsed as an empty listing.
+            if head.status.is_success() && text.contains("</ListBucketResult>") {
+                self.region.get_or_init(|| region);
+                return Ok(HttpResponse::from_parts(head, body.into()));
+            }
+            let (place, endpoint, key) = (&self.place, &self.endpoint, credential.key_id.as_str());
+            let refusal =
+                Refusal { place, endpoint, region: &region, key, action, status: head.status, headers: &head.headers, body: &text };
+            if refusal.is_absent_object() {
+                if action == Action::Delete {
+                    head.status = StatusCode::NO_CONTENT;
+                }
+                return Ok(HttpResponse::from_parts(head, body.into()));
+            }
+            let Some(other) = refusal.other_region().filter(|_| may_move).map(str::to_owned) else {
+                let failure = refusal.failure(jiff::Timestamp::now());
+                return Err(if refusal.is_transient() { retried(failure) } else { not_retried(failure) });
+            };
+            (region, may_move) = (other, false);
+        }
+    }
+
+    fn sign(&self, request: &HttpRequest, region: &str, credential: &AwsCredential, digest: &Digest) -> Result<HttpRequest, Failure> {
+        let unsigned =
+            |error: &(dyn std::error::Error + 'static)| Failure::wrong(format!("{} can't be used: {}", self.place, root_cause(error)));
+        let mut request = request.clone();
+        let url = request.uri().to_string().replacen(&self.endpoint.host(self.endpoint.first_region()), &self.endpoint.host(region), 1);
+        *request.uri_mut() = url.parse().map_err(|error| unsigned(&error))?;
+        let authorizer = AwsAuthorizer::new(credential, "s3", region);
+        authorizer.try_authorize(&mut request, Some(digest.as_ref())).map_err(|error| unsigned(&error))?;
+        Ok(request)
+    }
+
+    /// Learns the region by a request without a body. The request that follows reports any failure.
+    async fn find_region(&self) {
+        let url = self.endpoint.bucket_url(self.endpoint.first_region());
+        if let Ok(request) = http::Request::builder().method(Method::HEAD).uri(url).body(HttpRequestBody::empty()) {
+            let _ = self.exchange(&request).await;
+        }
+    }
+}
+
+#[async_trait]
+impl HttpService for Signer {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if self.region.get().is_none() && request.body().content_length() > SMALL_BODY_BYTES_MAX {
+            self.find_region().await;
+        }
+        self.exchange(&request).await
+    }
+}
+
+/// The SHA-256 that is signed, and that the storage compares with what it has received.
+async fn digest(body: &HttpRequestBody) -> Result<Digest, HttpError> {
+    let chunks = chunks(body);
+    let hash = move || {
+        let mut context = Context::new(&SHA256);
+        chunks.for_each(|chunk| context.update(&chunk));
+        context.finish()
+    };
+    if body.content_length() <= SMALL_BODY_BYTES_MAX {
+        return Ok(hash());
+    }
+    tokio::task::spawn_blocking(hash).await.map_err(|error| not_retried(Failure::unreachable(error.to_string())))
+}
+
+/// The beginning of a body: all of it, or a little more than `bytes_max`.
+async fn read(mut body: HttpResponseBody, bytes_max: usize) -> Result<Bytes, HttpError> {
+    let mut bytes = Vec::new();
+    while bytes.len() < bytes_max
+        && let Some(frame) = body.frame().await
+    {
+        bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+    }
+    Ok(bytes.into())
+}

@@ -1,0 +1,176 @@
+//! HTTP to object storage and to the sources of credentials: TLS, the proxy, and time-outs. Knows nothing of S3.
+//!
+//! A time-out counts from the last progress, so a slow line carries objects of any size, and a silent server is given up.
+
+use std::{
+    convert::Infallible,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, stream};
+use http::header::CONTENT_LENGTH;
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use kvstore_tls::Trust;
+use object_store::{
+    ClientOptions,
+    client::{
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody, HttpService,
+    },
+};
+use reqwest::{NoProxy, Proxy};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
+
+use crate::{
+    access::Access,
+    failure::{Failure, root_cause},
+    place::PlaceError,
+};
+
+const CONNECT_MAX: Duration = Duration::from_secs(10);
+/// The longest silence before an answer, and within one.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// S3 closes connections that are idle for 20 s.
+const IDLE_MAX: Duration = Duration::from_secs(15);
+/// The slowest upload: one of three on a line of 10 kB/s.
+const BYTES_PER_SECOND_MIN: u64 = 3_000;
+/// Bytes that count as sent may still wait in buffers. So many are assumed at first, and twice as many after each time-out.
+const BUFFERED_BYTES_MIN: u64 = 512 << 10;
+/// Progress is noted by pieces of this size.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// Gives `object_store` a client that exists already.
+#[derive(Debug)]
+pub(super) struct Connector(pub(super) HttpClient);
+
+impl HttpConnector for Connector {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(self.0.clone())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Transport {
+    client: reqwest::Client,
+    buffered_bytes: AtomicU64,
+}
+
+impl Transport {
+    /// A client for URLs of this one's scheme.
+    pub(super) fn new(url: &str, access: &Access) -> Result<Self, PlaceError> {
+        let builder = reqwest::Client::builder()
+            .user_agent(concat!("kvstore/", env!("CARGO_PKG_VERSION")))
+            .connect_timeout(CONNECT_MAX)
+            .pool_idle_timeout(IDLE_MAX)
+            // A redirect would send the data to a host that was not chosen.
+            .redirect(reqwest::redirect::Policy::none())
+            .retry(reqwest::retry::never())
+            .no_proxy();
+        let builder = if url.starts_with("https:") {
+            let trust = access.get("AWS_CA_BUNDLE").map_or(Trust::System, |file| Trust::SystemAndFile(Path::new(file)));
+            let builder = builder.tls_backend_preconfigured(kvstore_tls::client_config(trust).map_err(PlaceError::new)?);
+            proxy(access)?.into_iter().fold(builder, reqwest::ClientBuilder::proxy)
+        } else {
+            builder.tls_backend_preconfigured(kvstore_tls::config_without_authorities().map_err(PlaceError::new)?)
+        };
+        let client = builder.build().map_err(|error| PlaceError::new(root_cause(&error)))?;
+        Ok(Self { client, buffered_bytes: AtomicU64::new(BUFFERED_BYTES_MIN) })
+    }
+
+    async fn send(&self, request: HttpRequest, host: &str) -> Result<reqwest::Response, HttpError> {
+        let (mut head, body) = request.into_parts();
+        let (length, progress, begun) = (body.content_length() as u64, Arc::new(Notify::new()), Instant::now());
+        let body = if length == 0 {
+            reqwest::Body::default()
+        } else {
+            head.headers.insert(CONTENT_LENGTH, length.into());
+            watched(&body, Arc::clone(&progress))
+        };
+        let request = reqwest::Request::try_from(http::Request::from_parts(head, body)).map_err(|error| broken(host, error))?;
+        let buffered = length.min(self.buffered_bytes.load(Ordering::Relaxed));
+        let silence_max = SILENCE_MAX + Duration::from_secs(buffered / BYTES_PER_SECOND_MIN);
+        let silence = async { while timeout(silence_max, progress.notified()).await.is_ok() {} };
+        tokio::select! {
+            biased;
+            response = self.client.execute(request) => {
+                if response.is_ok() && length > BUFFERED_BYTES_MIN && begun.elapsed() < SILENCE_MAX {
+                    self.buffered_bytes.store(BUFFERED_BYTES_MIN, Ordering::Relaxed);
+                }
+                response.map_err(|error| broken(host, error))
+            }
+            () = silence => {
+                self.buffered_bytes.fetch_max(buffered * 2, Ordering::Relaxed);
+                Err(silent(host, silence_max))
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let (head, body) = http::Response::from(self.send(request, &host).await?).into_parts();
+        let frames = stream::try_unfold((body, host), |(mut body, host)| async move {
+            let frame: Option<Result<Frame<Bytes>, _>> =
+                timeout(SILENCE_MAX, body.frame()).await.map_err(|_| silent(&host, SILENCE_MAX))?;
+            Ok(frame.transpose().map_err(|error| broken(&host, error))?.map(|frame| (frame, (body, host))))
+        });
+        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(StreamBody::new(frames))))
+    }
+}
+
+/// A failure after which `object_store` sends the request again. Any request of an archive may arrive twice.
+pub(super) fn retried(failure: Failure) -> HttpError {
+    HttpError::new(HttpErrorKind::Request, failure)
+}
+
+/// A failure that ends the operation.
+pub(super) fn not_retried(failure: Failure) -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, failure)
+}
+
+/// The bytes of a request, which are all in memory.
+pub(super) fn chunks(body: &HttpRequestBody) -> impl Iterator<Item = Bytes> + use<> {
+    let mut body = body.clone();
+    std::iter::from_fn(move || body.frame().now_or_never()??.ok()?.into_data().ok())
+}
+
+fn watched(body: &HttpRequestBody, progress: Arc<Notify>) -> reqwest::Body {
+    let pieces = chunks(body)
+        .flat_map(|chunk| (0..chunk.len()).step_by(PIECE_BYTES).map(move |at| chunk.slice(at..chunk.len().min(at + PIECE_BYTES))));
+    reqwest::Body::wrap_stream(stream::iter(pieces).inspect(move |_| progress.notify_one()).map(Ok::<_, Infallible>))
+}
+
+fn silent(host: &str, time: Duration) -> HttpError {
+    not_retried(Failure::unreachable(format!("{host} does not answer: nothing came for {} s", time.as_secs())))
+}
+
+fn broken(host: &str, error: reqwest::Error) -> HttpError {
+    // That of web identity holds the token.
+    let error = error.without_url();
+    if let Some(fault) = kvstore_tls::fault(&error).filter(|_| error.is_connect()) {
+        return not_retried(Failure::wrong(kvstore_tls::told(fault, host, "AWS_CA_BUNDLE")));
+    }
+    if error.is_timeout() {
+        return not_retried(Failure::unreachable(format!("{host} does not answer: the connection timed out")));
+    }
+    retried(Failure::unreachable(format!("{host} does not answer: {}", root_cause(&error))))
+}
+
+fn proxy(access: &Access) -> Result<Option<Proxy>, PlaceError> {
+    let Some((name, url)) = access.first(&["https_proxy", "HTTPS_PROXY"]) else { return Ok(None) };
+    let proxy = Proxy::https(url).map_err(|_| PlaceError::new(format!("{name} is no address; give http://HOST:PORT")))?;
+    let except = access.first(&["no_proxy", "NO_PROXY"]).map_or("", |(_, hosts)| hosts);
+    Ok(Some(proxy.no_proxy(NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{except}")))))
+}

@@ -1,0 +1,70 @@
+//! Credentials of roles, from mocks of the services that give them out.
+
+use kvstore_objects::Fault;
+use kvstore_testkit::{Answer, StorageProxy};
+
+use crate::{
+    refusals::EMPTY_LISTING,
+    s3::{Variables, explained, opened},
+};
+
+const PLACE: &str = "s3://my-bucket/orders";
+const ROLE: &str = r#"{"AccessKeyId":"ASIAROLE","SecretAccessKey":"s","Token":"session","Expiration":"2200-01-01T00:00:00Z"}"#;
+const ASSUMED: &str = "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>ASIAROLE</AccessKeyId>\
+    <SecretAccessKey>s</SecretAccessKey><SessionToken>session</SessionToken><Expiration>2200-01-01T00:00:00Z</Expiration>\
+    </Credentials></AssumeRoleWithWebIdentityResult></Response>";
+
+fn without_keys(mock: &StorageProxy, more: &[(&'static str, &str)]) -> Variables {
+    let mut variables = mock.variables();
+    variables.retain(|name, _| !name.contains("KEY"));
+    variables.extend(more.iter().map(|(name, value)| (*name, value.into())));
+    variables
+}
+
+#[tokio::test]
+async fn roles_of_instances_containers_and_web_identities_sign_requests() {
+    let mock = StorageProxy::mock(|request| match &*request.target {
+        "/latest/api/token" => Answer::new(200, "metadata-token"),
+        "/latest/meta-data/iam/security-credentials/" => Answer::new(200, "role"),
+        "/latest/meta-data/iam/security-credentials/role" => Answer::new(200, ROLE),
+        "/container" if request.header("authorization") == "identity" => Answer::new(200, ROLE),
+        target if target.ends_with("WebIdentityToken=identity") => Answer::new(200, ASSUMED),
+        _ if request.is_list() => Answer::new(200, EMPTY_LISTING),
+        _ => Answer::new(404, ""),
+    });
+    let (mock, token) = (mock.unwrap(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&token, "identity").unwrap();
+    let (token, url) = (token.path().to_str().unwrap(), format!("http://127.0.0.1:{}/container", mock.port()));
+    for (more, fetches) in [
+        (&[][..], 3),
+        (&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url), ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token)], 1),
+        (&[("AWS_ROLE_ARN", "arn"), ("AWS_WEB_IDENTITY_TOKEN_FILE", token)], 1),
+    ] {
+        let (store, before) = (opened(PLACE, &without_keys(&mock, more)), mock.requests().len());
+        for _ in 0..2 {
+            store.list_with_delimiter(None).await.unwrap();
+        }
+        let requests = mock.requests().split_off(before);
+        assert_eq!(requests.len(), fetches + 2, "{requests:?}");
+        let last = requests.last().unwrap();
+        assert!(last.header("authorization").contains("=ASIAROLE/") && last.header("x-amz-security-token") == "session", "{last:?}");
+    }
+}
+
+#[tokio::test]
+async fn missing_credentials_are_named_and_no_token_is_shown() {
+    let (mock, token) =
+        (StorageProxy::mock(|_| Answer::error(403, "AccessDenied", "no")).unwrap(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&token, "hidden").unwrap();
+    for (more, advice) in [
+        (&[][..], "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; profiles in ~/.aws are not read"),
+        (&[("AWS_ACCESS_KEY_ID", "key")], "AWS_ACCESS_KEY_ID is set; set AWS_SECRET_ACCESS_KEY too"),
+        (&[("AWS_ACCESS_KEY_ID", "a\nb"), ("AWS_SECRET_ACCESS_KEY", "hidden")], "AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN has a space"),
+        (&[("AWS_ROLE_ARN", "arn"), ("AWS_WEB_IDENTITY_TOKEN_FILE", token.path().to_str().unwrap())], "AWS_ROLE_ARN can't be assumed: "),
+    ] {
+        let (fault, text) = explained(opened(PLACE, &without_keys(&mock, more)).list_with_delimiter(None).await);
+        let is_named = text.starts_with(&format!("no credentials for {PLACE}: {advice}"));
+        assert!(fault == Fault::Wrong && is_named && !text.contains("hidden"), "{text}");
+    }
+    assert!(!mock.requests().iter().any(|request| request.is_list()));
+}

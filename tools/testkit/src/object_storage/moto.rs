@@ -1,0 +1,175 @@
+//! `Moto`: the S3 server of the Python package moto. The first use installs it, in the versions of `requirements.txt`, into a virtual
+//! environment in the user's cache.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    fs::{self, File},
+    hash::{DefaultHasher, Hash, Hasher},
+    io::{Read, Write},
+    net::{Ipv4Addr, TcpStream},
+    path::PathBuf,
+    process::Command,
+    sync::{
+        OnceLock,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+
+use crate::{
+    cache::cache,
+    guard::Guarded,
+    wait::{free_port, wait_until},
+};
+
+const REQUIREMENTS: &str = include_str!("requirements.txt");
+const ANSWER_MAX: Duration = Duration::from_secs(180);
+const KEY: &str = "AKIAKVSTORETESTKEY7Q";
+
+/// A running S3 server.
+#[derive(Debug)]
+pub struct Moto {
+    server: Guarded,
+    port: u16,
+}
+
+impl Moto {
+    /// One for all tests of this process, which takes any key. Its listings have pages of three.
+    ///
+    /// # Errors
+    /// It can't be installed, or does not start.
+    pub fn shared() -> Result<&'static Self> {
+        static SHARED: OnceLock<Result<Moto>> = OnceLock::new();
+        SHARED.get_or_init(|| Self::start(3)).as_ref().map_err(|error| anyhow!("{error:#}"))
+    }
+
+    /// Starts one whose listings have so many names on a page.
+    ///
+    /// # Errors
+    /// It can't be installed, or does not start.
+    pub fn start(page: usize) -> Result<Self> {
+        let python = installed()?;
+        let folder = tempfile::Builder::new().prefix("kvstore-moto-").tempdir()?.keep();
+        let (log, port) = (folder.join("log"), free_port()?);
+        let settings = [format!("MOTO_S3_DEFAULT_MAX_KEYS={page}"), format!("TMPDIR={}", folder.display())];
+        let program =
+            [python.display().to_string(), "-m".into(), "moto.server".into(), "--host=127.0.0.1".into(), format!("--port={port}")];
+        let command = [&["env".into(), "-i".into(), "AWS_EC2_METADATA_DISABLED=true".into()][..], &settings, &program].concat();
+        let moto = Self { server: Guarded::start(&command, "KILL", &folder, &log)?, port };
+        wait_until("an answer of moto", ANSWER_MAX, || Ok(moto.server.has_ended() || moto.ask("s3", "GET /", b"").is_ok()))?;
+        if moto.server.has_ended() {
+            bail!("moto does not start: {}", fs::read_to_string(log).unwrap_or_default().trim());
+        }
+        Ok(moto)
+    }
+
+    /// The port on 127.0.0.1.
+    #[must_use]
+    pub const fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// The variables of a client: keys, and this server as every endpoint.
+    #[must_use]
+    pub fn variables(&self) -> BTreeMap<&'static str, OsString> {
+        variables(self.port)
+    }
+
+    /// Makes a bucket, and returns its name.
+    ///
+    /// # Errors
+    /// The server refuses, as in the following methods.
+    pub fn new_bucket(&self) -> Result<String> {
+        static MADE: AtomicU32 = AtomicU32::new(0);
+        let name = format!("bucket-{}", MADE.fetch_add(1, Ordering::Relaxed));
+        self.ask("s3", &format!("PUT /{name}"), b"").map(|_| name)
+    }
+
+    /// The names of all objects in a bucket.
+    pub fn names(&self, bucket: &str) -> Result<Vec<String>> {
+        let listing = self.ask("s3", &format!("GET /{bucket}?list-type=2&max-keys=1000000"), b"")?;
+        Ok(elements(&listing, "Key"))
+    }
+
+    /// The content of an object.
+    pub fn get(&self, bucket: &str, name: &str) -> Result<Vec<u8>> {
+        self.ask("s3", &format!("GET /{bucket}/{name}"), b"")
+    }
+
+    /// Writes an object.
+    pub fn put(&self, bucket: &str, name: &str, content: &[u8]) -> Result<()> {
+        self.ask("s3", &format!("PUT /{bucket}/{name}"), content).map(drop)
+    }
+
+    /// Deletes an object.
+    pub fn delete(&self, bucket: &str, name: &str) -> Result<()> {
+        self.ask("s3", &format!("DELETE /{bucket}/{name}"), b"").map(drop)
+    }
+
+    /// Makes a user who may take these actions, and returns its variables. From then on signatures and rights are checked, and the
+    /// other methods are refused.
+    pub fn admit_only(&self, actions: &[&str]) -> Result<BTreeMap<&'static str, OsString>> {
+        let policy = format!(r#"{{"Version":"2012-10-17","Statement":[{{"Effect":"Allow","Action":{actions:?},"Resource":"*"}}]}}"#);
+        let policy: String = policy.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        let iam = |query: &str| self.ask("iam", &format!("GET /?Version=2010-05-08&UserName=archive&Action={query}"), b"");
+        iam("CreateUser")?;
+        iam(&format!("PutUserPolicy&PolicyName=archive&PolicyDocument={policy}"))?;
+        let key = iam("CreateAccessKey")?;
+        let mut variables = self.variables();
+        for (variable, element) in [("AWS_ACCESS_KEY_ID", "AccessKeyId"), ("AWS_SECRET_ACCESS_KEY", "SecretAccessKey")] {
+            variables.insert(variable, elements(&key, element).pop().context(element)?.into());
+        }
+        self.ask("s3", "POST /moto-api/reset-auth", b"0").map(|_| variables)
+    }
+
+    /// The body of a successful answer. The signature only says which service is meant.
+    fn ask(&self, service: &str, request: &str, body: &[u8]) -> Result<Vec<u8>> {
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
+        stream.set_read_timeout(Some(ANSWER_MAX))?;
+        let signature =
+            format!("AWS4-HMAC-SHA256 Credential={KEY}/20260101/us-east-1/{service}/aws4_request, SignedHeaders=host, Signature=0");
+        let head = format!("host: 127.0.0.1:{}\r\nauthorization: {signature}\r\ncontent-length: {}", self.port, body.len());
+        stream.write_all(&[format!("{request} HTTP/1.0\r\n{head}\r\n\r\n").as_bytes(), body].concat())?;
+        let mut answer = Vec::new();
+        stream.read_to_end(&mut answer)?;
+        ensure!(answer.get(9) == Some(&b'2'), "moto answers {request} with {}", String::from_utf8_lossy(&answer));
+        let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").context("an answer without a head")?;
+        Ok(answer.split_off(end + 4))
+    }
+}
+
+pub(super) fn variables(port: u16) -> BTreeMap<&'static str, OsString> {
+    let url = format!("http://127.0.0.1:{port}");
+    let pairs =
+        [("AWS_ACCESS_KEY_ID", KEY), ("AWS_SECRET_ACCESS_KEY", "test-secret"), ("AWS_ENDPOINT_URL", &url), ("AWS_METADATA_ENDPOINT", &url)];
+    pairs.into_iter().map(|(name, value)| (name, value.into())).collect()
+}
+
+fn elements(xml: &[u8], name: &str) -> Vec<String> {
+    String::from_utf8_lossy(xml).split(&format!("<{name}>")).skip(1).filter_map(|rest| Some(rest.split_once('<')?.0.to_owned())).collect()
+}
+
+/// The Python that has moto.
+fn installed() -> Result<PathBuf> {
+    let mut hasher = DefaultHasher::new();
+    REQUIREMENTS.hash(&mut hasher);
+    let folder = cache(&format!("moto-{:016x}", hasher.finish())).context("there is no home directory for moto")?;
+    fs::create_dir_all(&folder)?;
+    // Tests and the torture run start side by side.
+    let lock = File::create(folder.join("lock"))?;
+    lock.lock()?;
+    let python = folder.join("venv/bin/python");
+    if !(folder.join("installed").exists() && python.exists()) {
+        fs::write(folder.join("requirements.txt"), REQUIREMENTS)?;
+        // Debian's own Python, which install-deps.sh installs with its venv.
+        let script = "/usr/bin/python3 -m venv --clear venv
+            venv/bin/pip install --quiet --disable-pip-version-check --no-compile --no-deps --requirement requirements.txt
+            touch installed";
+        let output = Command::new("sh").args(["-ec", script]).current_dir(&folder).output()?;
+        ensure!(output.status.success(), "moto can't be installed: {}", String::from_utf8_lossy(&output.stderr));
+    }
+    Ok(python)
+}
