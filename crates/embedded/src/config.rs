@@ -30,6 +30,8 @@ pub struct EmbeddedConfig {
     pub free_space_floor_bytes: u64,
     /// Which changes are kept for those who follow them.
     pub changes_kept: ChangesKept,
+    /// With a continuous archive: how much log is held, at most, while the archive lacks it.
+    pub archive_hold_bytes: Option<u64>,
     /// How often expired entries are deleted; `None` for never.
     pub reclaim_every: Option<Duration>,
 }
@@ -43,6 +45,7 @@ impl EmbeddedConfig {
             memory,
             budget: Budget::new(memory.answers),
             changes_kept: ChangesKept::default(),
+            archive_hold_bytes: None,
             free_space_floor_bytes: FREE_SPACE_FLOOR_BYTES_DEFAULT,
             reclaim_every: Some(Duration::from_millis(RECLAIM_INTERVAL_MS)),
         }

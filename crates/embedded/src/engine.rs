@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvstore_storage::{EngineError, Held, Position, Shortage};
+use kvstore_storage::{ArchiveRole, ArchiveSource, EngineError, Held, Position, Shortage};
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, Value, WriteBatch,
 };
@@ -82,6 +82,9 @@ pub struct Disk {
 
 /// Gauges of an engine, for metrics: names as in the documentation, values as they are now.
 pub type EngineStats = Vec<(&'static str, f64)>;
+
+/// Says whether this node is the one that archives.
+pub type RoleOfNode = Box<dyn Fn() -> ArchiveRole + Send + Sync>;
 
 /// A storage engine that keeps clauses E1 to E3 of the [`contract`](kvstore_storage::contract), and under a committer all others.
 pub trait Engine: Send + Sync + 'static {
@@ -158,6 +161,11 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Where checkpoints that are not kept can be made; `None` for an engine without a disk.
     fn checkpoints(&self) -> Option<PathBuf> {
+        None
+    }
+
+    /// What a continuous archive reads; `None` for an engine that was opened without one.
+    fn archive_source(self: Arc<Self>, _role: RoleOfNode) -> Option<Arc<dyn ArchiveSource>> {
         None
     }
 

@@ -14,6 +14,7 @@ mod durable;
 mod engine;
 mod expiry_sweeper;
 mod fifo;
+mod from_archive;
 mod limits;
 mod log;
 mod mapped;
@@ -39,15 +40,18 @@ mod writer;
 pub use cluster::{Accept, BoxStream, Connect, Membership, Stream};
 pub use config::{ChangesKept, EmbeddedConfig};
 pub use data_dir::data_directory::DataDirectory;
-pub use engine::{Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts, WriteAvailability};
+pub use engine::{
+    Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts, RoleOfNode, WriteAvailability,
+};
+pub use from_archive::ArchiveRestore;
 pub use limits::CHECK_MEMORY_MB;
 pub use log::change_feed::ChangeFeed;
 #[cfg(feature = "mutants")]
 pub use mutant::mutate;
 pub use open::{
-    DATA_FORMAT, Restored, begin_cluster, check_database, check_embedded, identify, last_write, open_cluster, open_embedded,
-    open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_within, read_position, recover_cluster, restore_embedded,
-    trims_at_once,
+    DATA_FORMAT, Restored, begin_cluster, begin_restore, check_database, check_embedded, holds_store, identify, last_write, open_cluster,
+    open_embedded, open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_within, read_position, recover_cluster,
+    restore_embedded, trims_at_once,
 };
 pub use tables::{ReadMode, Span, Table, Tables};
 pub use write_back::write_set::WriteSet;

@@ -11,9 +11,13 @@ use crate::{
         entry_id, is_half_recovered, node_id, own_url, settle_alone,
     },
     config::EmbeddedConfig,
-    data_dir,
+    data_dir::{
+        self,
+        identity::{Lineage, cluster_name},
+    },
     durable::{DurableEngine, LogOf, read_only},
     engine::Engine,
+    from_archive::ArchiveRestore,
     log::{
         change_feed::ChangeFeed,
         wal::{RecordId, mark},
@@ -139,7 +143,7 @@ pub fn begin_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenError
     let meta = alone(engine.id(), url)?;
     let meta: Vec<_> = meta.iter().map(|(name, value)| (&**name, &**value)).collect();
     engine.set_stamp(engine.position().stamp, &meta).map_err(other)?;
-    engine.begin_cluster(engine.id()).map_err(other)
+    engine.begin_cluster(engine.id(), engine.id()).map_err(other)
 }
 
 /// Makes what one node of a cluster has, which no process uses, the beginning of a new cluster: for when a majority of the others is lost for
@@ -159,8 +163,11 @@ pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(),
     catch_up(&*replica, &raft_log, &state, u64::MAX)?;
     let url = url.map(str::to_owned).or_else(|| own_url(&state, before));
     let url = url.ok_or_else(|| OpenError::Other("it was never a part of a cluster".into()))?;
+    let origin = cluster_name(log.feed.end().store);
     settle_alone(&*replica, alone(&id, &url)?, &config.data_dir)?;
-    engine.begin_cluster(&id).map_err(|error| OpenError::Other(format!("{error}; mend that, and run `kvstore cluster recover` again")))
+    engine
+        .begin_cluster(&id, &origin)
+        .map_err(|error| OpenError::Other(format!("{error}; mend that, and run `kvstore cluster recover` again")))
 }
 
 /// A cluster begins with what is there, and not with nothing.
@@ -226,9 +233,24 @@ pub fn restore_embedded(backup: &BackupDir, data_dir: &Path, progress: &mut dyn 
         return Err(BackupError::Damaged(format!("it ends at revision {found}, and was written with {promised}")));
     }
     backup.copy_to(&target.database(), progress)?;
-    let identity =
-        target.finish(&backup.manifest().identity, reached).map_err(|source| BackupError::Write { path: data_dir.to_owned(), source })?;
+    let identity = target
+        .finish(&backup.manifest().identity, reached, &Lineage::default())
+        .map_err(|source| BackupError::Write { path: data_dir.to_owned(), source })?;
     Ok(Restored { identity, position })
+}
+
+/// Begins to make a data directory from an archive. Blocks.
+///
+/// # Errors
+/// The directory holds data, is in use, or can't be written.
+pub fn begin_restore(data_dir: &Path) -> Result<ArchiveRestore<impl Tables + use<>>, OpenError> {
+    ArchiveRestore::<RocksTables>::new(data_dir)
+}
+
+/// Whether a directory holds a store that is in use, or was ever written to. Blocks.
+#[must_use]
+pub fn holds_store(data_dir: &Path) -> bool {
+    data_dir::holds_store::<RocksTables>(data_dir)
 }
 
 /// When the store in a data directory that no process uses was last written, by the clock of then; `None` where that can't be told. Nothing

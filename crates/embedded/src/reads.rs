@@ -8,12 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{Checkpoint, EngineError, Held, NO_CHANGES, Reason, StoreError};
+use kvstore_storage::{Checkpoint, EngineError, Held, NO_CHANGES, StoreError};
 use kvstore_types::{Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp, WriteBatch};
 
 use crate::{
     checkpoint,
-    engine::{Engine, PrefetchedHeaders, ReadTier, WriteAvailability},
+    engine::{Engine, PrefetchedHeaders, ReadTier},
     limits::{CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, NEAR_ENTRIES_MAX, READ_THREADS, SCAN_THREADS},
     log::change_feed::{Found, Woken},
     memory_hit_rate::MemoryHitRate,
@@ -127,12 +127,7 @@ impl<E: Engine> Reads<E> {
     }
 
     pub(crate) async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        match self.engine.room() {
-            WriteAvailability::Enough => {}
-            // Before files are copied, memory is written to disk; and what a copy holds on to can't be freed meanwhile.
-            WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => return Err(shortage.into()),
-            WriteAvailability::Damaged => return Err(Reason::DataDamaged.into()),
-        }
+        checkpoint::check_room(&*self.engine)?;
         let engine = Arc::clone(&self.engine);
         tokio::task::spawn_blocking(move || checkpoint::make(&*engine)).await.map_err(|error| StoreError::Checkpoint(error.to_string()))?
     }

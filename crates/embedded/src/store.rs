@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use kvstore_storage::{Capabilities, Checkpoint, Clock, Held, NO_CHANGES, Reason, Status, Store, StoreError};
+use kvstore_storage::{ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, Held, NO_CHANGES, Reason, Status, Store, StoreError};
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Revision, WriteBatch,
@@ -62,6 +62,10 @@ impl<E: Engine> Store for Embedded<E> {
 
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
         self.reads.checkpoint().await
+    }
+
+    fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
+        Arc::clone(&self.engine).archive_source(Box::new(|| ArchiveRole::Leader))
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {

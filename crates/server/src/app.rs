@@ -10,10 +10,11 @@ use std::{
 
 use anyhow::Context;
 use kvstore_api::{ApiOptions, App, ConnectionLimit, ServeOptions, TakeLink};
+use kvstore_archive::Archiver;
 use kvstore_embedded::{ChangesKept, EmbeddedConfig, open_cluster, open_embedded};
 use kvstore_service::{Limits, Service};
 use kvstore_storage::{Budget, MemoryPlan, Store, StoreError, SystemClock};
-use kvstore_types::Consistency;
+use kvstore_types::{Consistency, limits::ARCHIVE_HOLD_BYTES_MAX};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::{
     net::{TcpListener, TcpSocket},
@@ -22,6 +23,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    archive,
     banner::{self, Banner},
     cluster, database,
     error::Fatal,
@@ -102,15 +104,26 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
     let redis_socket = settings.redis_listen.map(|at| bind(at).map_err(|error| cant_listen(REDIS_FLAG, at, &error))).transpose()?;
     // Read before the store is opened, which may take minutes.
     let given = Encryption::given(settings)?;
+    let archive = archive::of_settings(settings)?;
     let plan = MemoryPlan::from_mb(settings.memory_mb);
     let budget = Budget::new(plan.in_flight);
     let (store, links) = open_store(settings, plan, &budget.part(plan.answers)).await?;
+    let mut archiver = match shutdown.run_until_cancelled(archive::start(archive, settings, &*store, &budget)).await {
+        Some(Ok(archiver)) => archiver,
+        ended => {
+            close(&*store).await?;
+            return Ok(ended.transpose().map(|_| Ended::Exit(Exit::Ok))?);
+        }
+    };
     let mut serve_options = serve_options(settings);
     // The other half of the connections is for those who don't stay.
     let listeners_max = serve_options.connections.max() / 2;
     let limits =
         Limits { value_bytes_max: settings.max_value_bytes, body_bytes_max: settings.max_body_bytes, listeners_max, ..Limits::default() };
-    let service = Service::new(Arc::clone(&store), budget, limits).beside(nodes::watch(settings.other_nodes()?));
+    let mut service = Service::new(Arc::clone(&store), budget, limits).beside(nodes::watch(settings.other_nodes()?));
+    if let Some(archiver) = &archiver {
+        service = service.with_archive(archiver.health());
+    }
     if let Some(token) = &settings.token {
         service.known_tokens().set_own(token);
     }
@@ -162,7 +175,10 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
             if left > 0 {
                 tracing::warn!(connections = left, "connections that did not end in time were closed");
             }
-            close(&*store).await?;
+            // After the last write.
+            let closed = close(&*store).await;
+            finish(&mut archiver, drain).await;
+            closed?;
             tracing::info!("stopped");
             Ok(Ended::Exit(Exit::Ok))
         }
@@ -178,12 +194,13 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
                 drop(serving);
                 drop(app);
                 end(&mut backing_up).await;
+                finish(&mut archiver, FAILED_DRAIN).await;
                 release(store, &settings.data_dir).await;
                 return Ok(Ended::Reopen(address, redis));
             }
             tracing::error!(reason, "the store failed; the process exits, since what the failed write left behind is not known. Check the disk, then start again");
             // Those who wait are told that their outcome is unknown, if they take the answer now.
-            let _ = tokio::time::timeout(FAILED_DRAIN, serving).await;
+            let _ = tokio::join!(tokio::time::timeout(FAILED_DRAIN, serving), finish(&mut archiver, FAILED_DRAIN));
             Err(Fatal::new(Exit::StoreFailed, format!("the store failed: {reason}; check the disk, then start again")).into())
         }
     }
@@ -217,6 +234,13 @@ async fn stop_on(shutdown: &CancellationToken, app: &App, drain: Duration, stop:
 async fn end(backing_up: &mut Option<JoinHandle<()>>) {
     if let Some(backing_up) = backing_up {
         let _ = tokio::time::timeout(FAILED_DRAIN, backing_up).await;
+    }
+}
+
+/// Gives the archive time for the rest of the log.
+async fn finish(archiver: &mut Option<Archiver>, within: Duration) {
+    if let Some(archiver) = archiver.take() {
+        archiver.stop(within).await;
     }
 }
 
@@ -278,6 +302,7 @@ async fn open_data_dir(settings: &Settings, memory: MemoryPlan, budget: &Budget)
         budget: budget.clone(),
         free_space_floor_bytes: settings.free_space_floor_mb << 20,
         changes_kept: ChangesKept { bytes: settings.changes_kept_mb << 20, age: Duration::from_secs(settings.changes_kept_hours * 3_600) },
+        archive_hold_bytes: settings.archive_place()?.map(|_| ARCHIVE_HOLD_BYTES_MAX),
         ..EmbeddedConfig::new(&settings.data_dir)
     };
     let clock = Arc::new(SystemClock::default());

@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Write};
 
+use kvstore_archive::ArchiveError;
 use kvstore_client::{ClientError, Fault};
 use kvstore_storage::{BackupError, OpenError};
 use serde::Serialize;
@@ -163,6 +164,21 @@ impl From<BackupError> for Fatal {
                 Self::new(Exit::DataDir, error.to_string())
             }
         }
+    }
+}
+
+impl From<ArchiveError> for Fatal {
+    fn from(error: ArchiveError) -> Self {
+        let exit = match &error {
+            ArchiveError::Storage(error) => match kvstore_objects::fault(error) {
+                kvstore_objects::Fault::Wrong => Exit::Error,
+                kvstore_objects::Fault::Unreachable => Exit::Unreachable,
+            },
+            ArchiveError::OtherStore { .. } | ArchiveError::Refused(_) => Exit::Error,
+            ArchiveError::Empty(_) | ArchiveError::Newer(_) | ArchiveError::Local(_) => Exit::DataDir,
+            ArchiveError::Missing(_) | ArchiveError::Damaged { .. } | ArchiveError::Incomplete(_) => Exit::Damaged,
+        };
+        Self::new(exit, error.to_string())
     }
 }
 

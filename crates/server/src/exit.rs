@@ -18,7 +18,7 @@ pub(crate) enum Exit {
     StoreFailed = 5,
     /// `serve`: the address can't be listened on.
     Listen = 6,
-    /// No server could be reached, or it broke off.
+    /// No server or object storage could be reached, or it broke off.
     Unreachable = 7,
     /// The condition of a write did not hold.
     Condition = 8,
@@ -59,12 +59,13 @@ pub(crate) const SETTINGS_HELP: &str = "Exit codes: 0 done; 2 wrong usage or set
 /// The list for the help of the verbs that tell of the binary alone.
 pub(crate) const LOCAL_HELP: &str = "Exit codes: 0 done; 2 wrong usage, or an output that can't be written.";
 
-/// The list for `kvstore backup --help` and `kvstore restore --help`.
+/// The list for `kvstore backup --help`.
 pub(crate) const BACKUP_HELP: &str = "Exit codes: 0 done; 2 wrong usage, or the server refused; 3 a directory can't be used: it \
 holds something, is full, or is not a backup that this version reads; 4 the backup is damaged; 7 the server can't be reached, or broke off; 130 a signal cut it short.";
 
 pub(crate) const SERVE_HELP: &str = "Exit codes: 0 stopped by a signal; 2 wrong usage or settings; 3 the data directory can't be used; \
-4 the data is damaged; 5 a write or sync failed while running; 6 the address can't be listened on; 130 a second signal cut the shutdown short.\n\
+4 the data is damaged; 5 a write or sync failed while running; 6 the address can't be listened on; 7 the archive's storage \
+can't be reached at the first start with it; 130 a second signal cut the shutdown short.\n\
 Settings: flags go before the environment, the environment before the file, the file before the defaults.";
 
 /// Ends the process at once. Static destructors do not run: threads of RocksDB may still use what they destroy, and abort.

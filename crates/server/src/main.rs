@@ -2,6 +2,7 @@
 
 mod allocator;
 mod app;
+mod archive;
 mod banner;
 mod client_args;
 mod cluster;

@@ -1,6 +1,7 @@
 //! Settings: what the operator gave, from flags, the environment, a file and the defaults, in this order of weight. The one
 //! place where the environment of a server is read; past it, settings are plain values that were checked.
 
+mod archive;
 mod backup;
 mod database;
 mod environment;
@@ -21,6 +22,7 @@ use kvstore_types::limits;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
+    archive::object_access,
     environment::{check_environment, https_proxy, journal_stream, notify_socket, without_unset_variable},
     given::Given,
     origin::{Explained, explain},
@@ -203,6 +205,18 @@ pub(crate) struct Settings {
     #[arg(long, env = "KVSTORE_BACKUP_KEEP", value_name = "N")]
     backup_keep: Option<usize>,
 
+    /// Archive continuously to `s3://BUCKET/PATH`, or to a directory that is there; one place for one store [default: no archive]
+    #[arg(long, env = "KVSTORE_ARCHIVE", hide_env_values = true, value_name = "PLACE")]
+    archive: Option<String>,
+
+    /// How far the archive may be behind: seconds, or a number with m or h behind it [default: 10s]
+    #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "TIME", value_parser = parse_seconds)]
+    archive_every: Option<u64>,
+
+    /// How far back any second can be restored from it [default: 7d]
+    #[arg(long, env = "KVSTORE_ARCHIVE_KEEP", value_name = "TIME", value_parser = parse_seconds)]
+    archive_keep: Option<u64>,
+
     /// How long a shutdown waits for requests under way, in milliseconds
     #[arg(long, env = "KVSTORE_DRAIN_MS", value_name = "MS", default_value_t = limits::DRAIN_MS_MAX_DEFAULT)]
     pub(crate) drain_ms: u64,
@@ -266,6 +280,7 @@ impl Settings {
         self.other_nodes()?;
         self.cluster()?;
         self.check_backups()?;
+        self.check_archive()?;
         let least = MEMORY_MB_MIN;
         ensure!(self.memory_mb >= least, "memory_mb is {}; give at least {least}", self.memory_mb);
         ensure!(self.memory_mb <= 1 << 30, "memory_mb is {}, which no machine has; it is counted in MiB", self.memory_mb);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvstore_storage::{Status, StoreState};
+use kvstore_storage::{ArchiveHealth, Status, StoreState};
 
 use crate::{BackupHealth, OtherNodes, Service};
 
@@ -19,6 +19,8 @@ pub struct Health {
     pub others: OtherNodes,
     /// How scheduled backups go on, where the server makes any.
     pub backup: Option<BackupHealth>,
+    /// The state of the archive, where this node writes one.
+    pub archive: Option<ArchiveHealth>,
 }
 
 impl Health {
@@ -44,6 +46,7 @@ impl Service {
             probe: probe.ok().and_then(Result::ok),
             others: self.others.clone(),
             backup: self.backup_record.health(),
+            archive: (self.archive)(),
         }
     }
 }

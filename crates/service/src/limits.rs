@@ -15,8 +15,6 @@ pub(crate) const PREVIEWS_READ_BYTES_MAX: u64 = 512 << 10;
 pub(crate) const CHECKPOINT_WAIT_MS_MAX: u64 = 300_000;
 /// How fast scheduled backups are written, and read for their check.
 pub(crate) const SCHEDULED_BACKUP_BYTES_PER_SECOND: u64 = 64 << 20;
-/// Memory for the check of a scheduled backup, in MiB. It comes on top of the server's budget.
-pub(crate) const SCHEDULED_CHECK_MEMORY_MB: u64 = 32;
 /// How soon a scheduled backup that failed is tried again. Each wait is twice as long as the one before.
 pub(crate) const BACKUP_RETRY_SECONDS_MIN: u64 = 10;
 /// The longest such wait.

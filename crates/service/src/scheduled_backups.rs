@@ -4,28 +4,22 @@
 //! `BackupFolder`'s matter.
 
 use std::{
-    io,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{BackupDir, BackupError, BackupFolder, CheckObserver, CheckProgress, Checked, Clock, Finding, NewBackup};
+use kvstore_storage::{
+    BackupDir, BackupError, BackupFolder, Clock, Finding, NewBackup,
+    background::{self, CheckDatabase, Pace, first_finding},
+};
 use kvstore_types::{Revision, Timestamp};
-use rustix::process::setpriority_process;
-use tokio::{runtime::Handle, sync::oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     BackupAnswer, Service, ServiceError,
-    limits::{
-        BACKUP_RETRY_SECONDS_MAX, BACKUP_RETRY_SECONDS_MIN, SCHEDULE_LOOK_SECONDS, SCHEDULED_BACKUP_BYTES_PER_SECOND,
-        SCHEDULED_CHECK_MEMORY_MB,
-    },
+    limits::{BACKUP_RETRY_SECONDS_MAX, BACKUP_RETRY_SECONDS_MIN, SCHEDULE_LOOK_SECONDS, SCHEDULED_BACKUP_BYTES_PER_SECOND},
 };
-
-/// The nice value of a backup: requests go before it, and on a busy machine it still ends.
-const BACKUP_NICENESS: i32 = 10;
 
 /// When and where backups are made.
 #[derive(Debug, Clone)]
@@ -36,8 +30,7 @@ pub struct BackupSchedule {
     pub every: Duration,
     /// How many are kept; at least one.
     pub keep: usize,
-    /// The backend's check of a database in a directory, with this much memory in MiB.
-    pub check_database: fn(&Path, u64, &mut dyn CheckObserver) -> Checked,
+    pub check_database: CheckDatabase,
     /// What stays free on their disk.
     pub free_space_floor_bytes: u64,
 }
@@ -146,7 +139,7 @@ fn write(
 ) -> Result<Made, Failure> {
     let manifest = backup.manifest();
     let (revision, bytes) = (manifest.revision(), manifest.bytes());
-    let mut pace = Pace { due: Instant::now(), stop };
+    let mut pace = Pace::new(SCHEDULED_BACKUP_BYTES_PER_SECOND, stop);
     new.write(manifest, schedule.free_space_floor_bytes, |file| backup.open(file), &mut |bytes| pace.pass(bytes))?;
     // What it held on to in the data directory is freed before the long check.
     drop(backup);
@@ -167,81 +160,15 @@ fn check(new: &NewBackup, schedule: &BackupSchedule, mut pace: Pace) -> Result<(
             fault => fault.to_string(),
         }));
     }
-    let mut observer = Observer { pace, seen: 0, first: None };
-    (schedule.check_database)(&copy.files(), SCHEDULED_CHECK_MEMORY_MB, &mut observer);
-    match observer.first {
-        _ if observer.pace.stop.is_cancelled() => Err(Failure::CutShort),
+    match first_finding(schedule.check_database, &copy.files(), &mut pace) {
+        _ if pace.is_stopped() => Err(Failure::CutShort),
         Some(Finding { place, what, .. }) => Err(Failure::Damaged(format!("{place}: {what}"))),
         None => Ok(()),
     }
 }
 
-/// Keeps the first finding.
-struct Observer {
-    pace: Pace,
-    seen: u64,
-    first: Option<Finding>,
-}
-
-impl CheckObserver for Observer {
-    fn finding(&mut self, finding: Finding) {
-        self.first.get_or_insert(finding);
-    }
-
-    fn note(&mut self, _: String) {}
-
-    fn progress(&mut self, progress: CheckProgress) {
-        let bytes = progress.bytes.saturating_sub(self.seen);
-        self.seen = progress.bytes;
-        // Once it is stopped, the check ends by itself.
-        let _ = self.pace.pass(bytes);
-    }
-
-    fn is_cancelled(&self) -> bool {
-        self.first.is_some() || self.pace.stop.is_cancelled()
-    }
-}
-
-/// Rate limit of a thread that reads and writes, so that requests have the disk too.
-struct Pace {
-    due: Instant,
-    stop: CancellationToken,
-}
-
-impl Pace {
-    /// Waits for as long as these bytes may take.
-    fn pass(&mut self, bytes: u64) -> io::Result<()> {
-        if self.stop.is_cancelled() {
-            return Err(io::Error::other("the server stops"));
-        }
-        let now = Instant::now();
-        if self.due > now + Duration::from_millis(10) {
-            Handle::current().block_on(async {
-                tokio::select! {
-                    () = self.stop.cancelled() => {}
-                    () = tokio::time::sleep_until(self.due.into()) => {}
-                }
-            });
-        }
-        // What was slower than the rate is not made up for.
-        self.due = self.due.max(now) + Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / SCHEDULED_BACKUP_BYTES_PER_SECOND);
-        Ok(())
-    }
-}
-
-/// Runs work on a thread of its own, which gives way to requests.
 async fn on_quiet_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
-    let (done, result) = oneshot::channel();
-    let runtime = Handle::current();
-    let thread = std::thread::Builder::new().name("backup".into()).spawn(move || {
-        let _inside = runtime.enter();
-        // Where that is not allowed, the rate limit is left. On Linux it is about this thread alone.
-        let _ = setpriority_process(None, BACKUP_NICENESS);
-        // A server that ended has dropped the receiver.
-        let _ = done.send(work());
-    });
-    thread.map_err(|_| Failure::CutShort)?;
-    result.await.map_err(|_| Failure::CutShort)
+    background::on_quiet_thread("backup", work).await.ok_or(Failure::CutShort)
 }
 
 /// Waits for a time. The clock counts while the machine sleeps, and timers do not.

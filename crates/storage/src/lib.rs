@@ -3,6 +3,8 @@
 //! It knows no backend, and nothing of HTTP, settings or the command line. The crate `kvstore-conformance` holds a backend to the clauses.
 
 mod allowance;
+mod archive;
+pub mod background;
 mod backing_store;
 mod backup;
 mod budget;
@@ -20,6 +22,7 @@ mod store;
 mod store_state;
 
 pub use allowance::{Allowance, ValueShare, hold_entry, hold_for_patch};
+pub use archive::{ArchiveHealth, ArchiveRole, ArchiveSource, LogRecord, RecordId, RestoreSink};
 pub use backing_store::{Agreement, BackingStore, Cover, FIRST_EPOCH, Fence, FenceNode, NodeId, Turn};
 pub use backup::{
     check_report::{CheckObserver, CheckProgress, Checked, Finding},

@@ -9,7 +9,7 @@ use kvstore_types::{
     Revision, Timestamp, WriteBatch,
 };
 
-use crate::{ClusterStatus, MembershipChange, StoreState, backup::checkpoint::Checkpoint, budget::Held, error::StoreError};
+use crate::{ArchiveSource, ClusterStatus, MembershipChange, StoreState, backup::checkpoint::Checkpoint, budget::Held, error::StoreError};
 
 /// Where another system keeps the data, it tells of changes too.
 pub const NO_CHANGES: StoreError =
@@ -71,6 +71,11 @@ pub trait Store: Send + Sync + 'static {
     /// [`StoreError::NotSupported`] where another system keeps the data, and makes the copies; [`StoreError::Checkpoint`] where the
     /// copy failed.
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError>;
+
+    /// What a continuous archive reads, where the store was opened with one.
+    fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
+        None
+    }
 
     /// Restores entries with all their metadata, and answers once that is durable.
     ///

@@ -161,7 +161,8 @@ impl BackupFile {
 const NAME_BYTES_MAX: usize = 80;
 
 /// Letters, digits, and no way out of the folder. Short enough for the plain header of an archive, folder included.
-fn is_plain(name: &str) -> bool {
+#[must_use]
+pub fn is_plain(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(plain)
 }

@@ -66,6 +66,12 @@ pub const DRAIN_MS_MAX_DEFAULT: u64 = 10_000;
 pub const BACKUP_EVERY_SECONDS_DEFAULT: u64 = 86_400;
 /// Scheduled backups that are kept.
 pub const BACKUPS_KEPT_DEFAULT: usize = 7;
+/// How far the archive may be behind, in seconds.
+pub const ARCHIVE_EVERY_SECONDS_DEFAULT: u64 = 10;
+/// How far back the archive can restore any moment, in seconds.
+pub const ARCHIVE_KEEP_SECONDS_DEFAULT: u64 = 7 * 86_400;
+/// Log that stays on disk while the archive lacks it.
+pub const ARCHIVE_HOLD_BYTES_MAX: u64 = 4 << 30;
 /// Bytes of one piece of a backup on its way to the client.
 pub const BACKUP_PIECE_BYTES: usize = 256 << 10;
 /// Pieces of a backup that are read ahead of the client.

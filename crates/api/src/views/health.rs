@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use http::StatusCode;
-use kvstore_service::{BackupHealth, ClusterStatus, StoreState};
+use kvstore_service::{ArchiveHealth, BackupHealth, ClusterStatus, StoreState};
+use kvstore_types::Timestamp;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -30,6 +31,9 @@ pub(crate) struct Health {
     /// Left out where the server makes no backups by itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     backup: Option<Backup>,
+    /// Left out where the server writes no archive. In a cluster the leader does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    archive: Option<Archive>,
 }
 
 /// The nodes that hold the data together, or that serve from one database.
@@ -210,13 +214,33 @@ struct Backup {
 
 impl Backup {
     fn of(health: BackupHealth) -> Self {
-        let last = health.last.map(|last| {
-            let mut text = Vec::new();
-            write_time(&mut text, last);
-            String::from_utf8_lossy(&text).into_owned()
-        });
-        Self { last, age_seconds: health.age.map(|age| age.as_secs()), failed: health.has_failed }
+        Self { last: health.last.map(time_text), age_seconds: health.age.map(|age| age.as_secs()), failed: health.has_failed }
     }
+}
+
+/// The continuous archive.
+#[derive(Serialize, ToSchema)]
+struct Archive {
+    /// For how long a restore has lacked writes, rounded up; 0 where it would have all.
+    behind_seconds: u64,
+    /// From this time on every moment can be restored; null until a snapshot is whole.
+    #[schema(example = "2026-11-22T21:00:00.000000Z")]
+    restorable_since: Option<String>,
+    /// What is wrong, and what to do; null where nothing is.
+    problem: Option<String>,
+}
+
+impl Archive {
+    fn of(ArchiveHealth { behind, restorable_since, problem }: ArchiveHealth) -> Self {
+        let behind_seconds = behind.as_secs() + u64::from(behind.subsec_nanos() > 0);
+        Self { behind_seconds, restorable_since: restorable_since.map(time_text), problem }
+    }
+}
+
+fn time_text(time: Timestamp) -> String {
+    let mut text = Vec::new();
+    write_time(&mut text, time);
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 /// The node's health
@@ -263,6 +287,7 @@ pub(crate) async fn health(api: &Api<'_>, request: Request) -> Result<Response, 
             latency_ms: cache.latency.map(millis),
         }),
         backup: health.backup.map(Backup::of),
+        archive: health.archive.map(Archive::of),
     };
     let bytes = serde_json::to_vec(&document).unwrap_or_default();
     Ok(headers::plain(status_code, "application/json", bytes))
@@ -306,5 +331,6 @@ fn example(healthy: bool) -> Health {
         },
         cache: None,
         backup: None,
+        archive: None,
     }
 }

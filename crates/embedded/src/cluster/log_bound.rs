@@ -6,8 +6,9 @@
 //! | listeners, and nodes that are away | the newest changes | `ChangesKept` |
 //! | a follower | what it lacks, while it takes entries | the size of the data on top: beyond it, a copy is cheaper |
 //! | a copy | what follows it, until its node has caught up | the same |
+//! | the archive, at the leader | what it lacks | `EmbeddedConfig::archive_hold_bytes` |
 //!
-//! Followers and copies get half of the room above the free-space floor at most. Below the floor only a restart holds anything.
+//! Followers, copies and the archive get half of the room above the free-space floor at most. Below the floor only a restart holds anything.
 
 use std::{
     sync::Arc,
@@ -22,7 +23,7 @@ use super::{
     raft_log::LogFile,
     replica::Replica,
 };
-use crate::{config::ChangesKept, disk::reserve, engine::Disk, mutant};
+use crate::{config::ChangesKept, disk::reserve, engine::Disk, log::archive_hold::HeldLog, mutant};
 
 /// What a follower may hold beyond the changes that are kept, however small the data are.
 const FOLLOWER_BYTES_MIN: u64 = 128 << 20;
@@ -41,6 +42,7 @@ struct Holders {
     persisted: u64,
     kept: ChangesKept,
     nodes: Vec<Need>,
+    archive: Option<HeldLog>,
     /// The size of the tables.
     data_bytes: u64,
     /// How large the log could be before the disk is down to its floor.
@@ -53,8 +55,9 @@ impl Holders {
     fn hold(&self, file: &LogFile) -> bool {
         let for_restart = file.end > self.persisted && !mutant::is("purges-what-is-in-no-table");
         let for_listeners = file.later_bytes < self.kept.bytes && file.age <= self.kept.age;
+        let for_archive = self.archive.is_some_and(|held| held.holds(file.end, file.later_bytes, self.room_bytes));
         let gives_way = file.earlier_bytes < self.missing_bytes;
-        for_restart || !gives_way && (for_listeners || self.nodes.iter().any(|need| self.node_holds(need, file)))
+        for_restart || !gives_way && (for_listeners || for_archive || self.nodes.iter().any(|need| self.node_holds(need, file)))
     }
 
     fn node_holds(&self, need: &Need, file: &LogFile) -> bool {
@@ -106,6 +109,7 @@ impl<E: Replica> Member<E> {
             persisted,
             kept: log.changes_kept(),
             nodes: log.followers().needs(),
+            archive: self.engine.held_for_archive(),
             data_bytes: used_bytes.saturating_sub(log_bytes),
             room_bytes: free_bytes.saturating_add(log_bytes).saturating_sub(floor_bytes),
             missing_bytes: floor_bytes.saturating_sub(free_bytes).max(refused_bytes).max(self.snapshots.inbox.missing_bytes()),
@@ -131,7 +135,7 @@ mod tests {
 
     fn holders() -> Holders {
         let kept = ChangesKept { bytes: 256 * MIB, age: Duration::from_secs(3_600) };
-        Holders { persisted: u64::MAX, kept, nodes: Vec::new(), data_bytes: 0, room_bytes: u64::MAX, missing_bytes: 0 }
+        Holders { persisted: u64::MAX, kept, nodes: Vec::new(), archive: None, data_bytes: 0, room_bytes: u64::MAX, missing_bytes: 0 }
     }
 
     /// The MiB that stay of a log with files of 64 MiB and ten entries, one for each minute.
@@ -148,6 +152,10 @@ mod tests {
         Holders { nodes: vec![Need { transfer, from, idle: Duration::from_secs(idle_seconds) }], ..holders() }
     }
 
+    fn with_archive(after: u64) -> Holders {
+        Holders { archive: Some(HeldLog { after, bytes_max: 4_096 * MIB }), ..holders() }
+    }
+
     #[test]
     fn each_holder_has_its_limit() {
         let short = ChangesKept { age: Duration::from_secs(90), ..holders().kept };
@@ -162,6 +170,10 @@ mod tests {
             ("a copy of a large store", Holders { data_bytes: 4_096 * MIB, ..with_node(Transfer::Copy, 0, 0) }, 4_352),
             ("a copy on a small disk", Holders { room_bytes: 1_024 * MIB, ..with_node(Transfer::Copy, 0, 0) }, 512),
             ("a node that is gone after its copy", with_node(Transfer::Copy, 0, 61), 256),
+            ("the archive, what it lacks", with_archive(900), 640),
+            ("an archive that is away for long", with_archive(0), 4_096),
+            ("the archive on a small disk", Holders { room_bytes: 1_024 * MIB, ..with_archive(0) }, 512),
+            ("the archive on a full disk", Holders { missing_bytes: u64::MAX, ..with_archive(0) }, 0),
             ("a disk that misses some room", Holders { missing_bytes: 97 * 64 * MIB + 1, ..holders() }, 128),
             ("a full disk", Holders { missing_bytes: u64::MAX, persisted: 995, ..with_node(Transfer::Copy, 0, 0) }, 64),
         ] {

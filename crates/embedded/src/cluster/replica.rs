@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     engine::Engine,
-    log::{commit_record::CommitRecord, wal::RecordId},
+    log::{archive_hold::HeldLog, commit_record::CommitRecord, wal::RecordId},
 };
 
 /// The node that a copy was made by.
@@ -60,6 +60,9 @@ pub(crate) trait Replica: Engine {
 
     /// The free space below which only deletes are taken.
     fn floor_bytes(&self) -> u64;
+
+    /// The log that the archive lacks, where there is one.
+    fn held_for_archive(&self) -> Option<HeldLog>;
 
     /// Takes over a copy of another node's contents, which lies in the data directory.
     ///

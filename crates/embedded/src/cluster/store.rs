@@ -8,7 +8,9 @@ use std::{
 };
 
 use async_trait::async_trait;
-use kvstore_storage::{Budget, Capabilities, Checkpoint, Clock, Held, MembershipChange, Reason, Status, Store, StoreError};
+use kvstore_storage::{
+    ArchiveRole, ArchiveSource, Budget, Capabilities, Checkpoint, Clock, Held, MembershipChange, Reason, Status, Store, StoreError,
+};
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Revision, Timestamp, WriteBatch,
@@ -23,6 +25,7 @@ use super::{
     exclusion::Exclusion,
     handshake::Secrets,
     intake::Intake,
+    leader::Leader,
     link::BoxStream,
     log_ends::LogEnds,
     member::Member,
@@ -235,6 +238,19 @@ impl<E: Replica> Store for ClusterStore<E> {
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
         self.barrier.pass().await?;
         self.member.reads.checkpoint().await
+    }
+
+    fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
+        let member = Arc::downgrade(&self.member);
+        let role = move || match member.upgrade() {
+            Some(member) if member.exclusion.has_unsound_data() || member.state.is_in_doubt() => ArchiveRole::Follower,
+            Some(member) if member.writer.borrow().is_some() => ArchiveRole::Leader,
+            Some(member) if !member.stopping.is_cancelled() && matches!(*member.leader.borrow(), Leader::There { .. }) => {
+                ArchiveRole::Follower
+            }
+            _ => ArchiveRole::Unknown,
+        };
+        Arc::clone(&self.member.engine).archive_source(Box::new(role))
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {

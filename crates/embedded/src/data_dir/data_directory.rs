@@ -6,6 +6,7 @@
 //! CURRENT       the name of the current database, from the moment that it was opened for the first time (`current.rs`)
 //! db-000001/    the tables, which keep the state; in `wal/` the write-ahead log
 //! MARK          how far acknowledged writes go (`log/wal/mark.rs`); ACCEPT_LOSS beside it lets one start go on without the missing ones
+//! ARCHIVE       the place of the continuous archive, and the last record that it has (`log/archive_hold.rs`)
 //! damaged/      tails that were cut off a damaged log; of a cluster's node also data that was set aside (`set_aside.rs`)
 //! raft/         the log of a cluster's node; beside it LOG_ENDS and EXCLUDED (`cluster/divergence.rs`)
 //! RESERVE       room on the disk for a start; RESERVED_INODES/ beside it, room for new files
@@ -29,7 +30,7 @@ use parking_lot::Mutex;
 
 use super::{
     current::{self, CurrentFile},
-    identity::{Owner, begun_at, begun_identity, check_identity, new_identity, not_ours, restored_at},
+    identity::{Lineage, Owner, begun_at, begun_identity, check_identity, new_identity, not_ours, restored_at},
     lock::{Lock, check_free, lock},
 };
 use crate::{
@@ -52,6 +53,7 @@ pub struct DataDirectory {
     restored_at: Option<Revision>,
     /// See [`begun_at`].
     begun_at: Option<RecordId>,
+    lineage: Lineage,
     current: Mutex<CurrentFile>,
     is_new: bool,
     _lock: Lock,
@@ -93,6 +95,7 @@ impl DataDirectory {
             identity,
             restored_at,
             begun_at: begun_at(&text),
+            lineage: Lineage::parse(&text),
             current: Mutex::new(current),
             is_new,
             _lock: lock,
@@ -133,6 +136,10 @@ impl DataDirectory {
         self.restored_at
     }
 
+    pub(crate) const fn lineage(&self) -> &Lineage {
+        &self.lineage
+    }
+
     /// Whether a cluster begins with these data up to this record.
     pub(crate) fn begins_with(&self, record: RecordId) -> bool {
         self.begun_at == Some(record)
@@ -144,8 +151,9 @@ impl DataDirectory {
     }
 
     /// Makes the data those of a node that begins a cluster, from the moment the rename is on disk.
-    pub(crate) fn begin_cluster(&self, id: &str, end: RecordId) -> io::Result<()> {
-        write_atomically(&self.root.join("IDENTITY"), &begun_identity(id, end))
+    pub(crate) fn begin_cluster(&self, id: &str, origin: &str, end: RecordId) -> io::Result<()> {
+        let lineage = Lineage { origins: [&self.lineage.origins[..], &[origin.to_owned()]].concat(), continued: None };
+        write_atomically(&self.root.join("IDENTITY"), &(begun_identity(id, end) + &lineage.lines()))
     }
 
     /// Where copies are made that are not kept.

@@ -16,7 +16,8 @@ use kvstore_storage::{
 use super::{
     current::{CurrentFile, FIRST},
     data_directory::{self, RESTORING},
-    identity, lock,
+    identity::{self, Lineage},
+    lock,
     unwritten::is_unwritten,
 };
 use crate::{
@@ -24,13 +25,18 @@ use crate::{
         reserve,
         small_files::{remove_if_there, write_atomically},
     },
-    log::wal::mark::{self, AppliedPosition, HighWaterMark},
+    log::{
+        archive_hold,
+        wal::mark::{self, AppliedPosition, HighWaterMark},
+    },
     tables::Tables,
 };
 
 /// A data directory in the making. Unless it is finished, what was put there goes with it.
 pub(crate) struct RestoreTarget {
     root: PathBuf,
+    /// The text of the new identity, and its id.
+    identity: (String, String),
     /// It was made for this, so it goes too.
     made: bool,
     finished: bool,
@@ -49,6 +55,7 @@ impl RestoreTarget {
                 return Err(OpenError::HoldsData(root.to_owned()));
             }
         }
+        let identity = identity::new_identity(identity::Owner::Node).map_err(unusable)?;
         let made = !root.exists();
         create_private_dir(root).map_err(unusable)?;
         let lock = lock::lock(root)?;
@@ -57,17 +64,27 @@ impl RestoreTarget {
             return Err(OpenError::HoldsData(root.to_owned()));
         }
         shut_out_others(root);
-        let target = Self { root: root.to_owned(), made, finished: false, _lock: lock };
+        let target = Self { root: root.to_owned(), identity, made, finished: false, _lock: lock };
         write_atomically(&root.join(RESTORING), "a restore is under way, or was cut short\n").map_err(unusable)?;
         // A store that is replaced is one until its identity is gone.
         remove_if_there(&root.join("IDENTITY")).map_err(unusable)?;
         reserve::release(root).map_err(unusable)?;
-        let database = target.database();
-        if database.exists() {
-            fs::remove_dir_all(&database).map_err(unusable)?;
-        }
-        create_private_dir(&database).map_err(unusable)?;
+        archive_hold::forget(root);
+        target.empty_database().map_err(unusable)?;
         Ok(target)
+    }
+
+    /// Makes the folder of the database, or empties it.
+    pub(crate) fn empty_database(&self) -> io::Result<()> {
+        let database = self.database();
+        if database.exists() {
+            fs::remove_dir_all(&database)?;
+        }
+        create_private_dir(&database)
+    }
+
+    pub(crate) fn identity(&self) -> &str {
+        &self.identity.1
     }
 
     pub(crate) fn database(&self) -> PathBuf {
@@ -76,12 +93,12 @@ impl RestoreTarget {
 
     /// Makes it a data directory, once all files are there and on disk, that must hold all up to an end. Gives its identity. Where root
     /// restores into a directory of another user, the files are that user's.
-    pub(crate) fn finish(mut self, from: &str, end: AppliedPosition) -> io::Result<String> {
-        let (text, id) = identity::new_identity(identity::Owner::Node)?;
+    pub(crate) fn finish(mut self, from: &str, end: AppliedPosition, lineage: &Lineage) -> io::Result<String> {
+        let (text, id) = self.identity.clone();
         File::open(self.database())?.sync_all()?;
         CurrentFile::first().write(&self.root)?;
         HighWaterMark::begin(&self.root, &id, &self.database(), end)?;
-        let text = text + &identity::restored_line(from, end.position.revision);
+        let text = text + &identity::restored_line(from, end.position.revision) + &lineage.lines();
         write_atomically(&self.root.join("IDENTITY"), &text)?;
         give_to_owner(&self.root)?;
         fs::remove_file(self.root.join(RESTORING))?;
@@ -89,6 +106,11 @@ impl RestoreTarget {
         self.finished = true;
         Ok(id)
     }
+}
+
+/// Whether a directory holds a store that a restore must not replace.
+pub(crate) fn holds_store<T: Tables>(root: &Path) -> bool {
+    root.join("IDENTITY").exists() && (lock::check_free(root).is_err() || !is_unwritten::<T>(root))
 }
 
 /// Whether there is anything but what a restore left that was cut short.

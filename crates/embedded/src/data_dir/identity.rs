@@ -1,4 +1,4 @@
-//! The file `IDENTITY` of a data directory: its format, a random id, and what the data were restored from.
+//! The file `IDENTITY` of a data directory: its format, a random id, and what the data were made from.
 
 use std::{io, path::Path};
 
@@ -10,6 +10,9 @@ use crate::log::wal::RecordId;
 
 /// The format of the data directories that a single node writes.
 pub const DATA_FORMAT: u32 = 2;
+const RESTORED_FROM: &str = "restored from ";
+const MADE_FROM: &str = "made from ";
+const CONTINUES: &str = "continues record ";
 const AT_REVISION: &str = " at revision ";
 const BEGUN_AT: &str = "begun at record ";
 /// The format of the directories of a cluster's nodes: the state is the same, and the log is the cluster's, in `raft/`.
@@ -31,6 +34,32 @@ impl Owner {
             Self::Cluster => CLUSTER_FORMAT,
         }
     }
+}
+
+/// The stores that the data were before, by which they may go on in their archive.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Lineage {
+    /// Their names in an archive.
+    pub(crate) origins: Vec<String>,
+    /// The last record that was restored from an archive, as the archive names it.
+    pub(crate) continued: Option<RecordId>,
+}
+
+impl Lineage {
+    pub(crate) fn parse(text: &str) -> Self {
+        let origins = text.lines().filter_map(|line| line.strip_prefix(RESTORED_FROM).or(line.strip_prefix(MADE_FROM))?.split(' ').next());
+        Self { origins: origins.map(str::to_owned).collect(), continued: record_after(text, CONTINUES) }
+    }
+
+    pub(crate) fn lines(&self) -> String {
+        let continued = self.continued.map(|RecordId { number, run }| format!("{CONTINUES}{number} {run}\n"));
+        self.origins.iter().map(|origin| format!("{MADE_FROM}{origin}\n")).chain(continued).collect()
+    }
+}
+
+/// The name in an archive of the cluster with this number.
+pub(crate) fn cluster_name(number: u32) -> String {
+    format!("cluster-{number:08x}")
 }
 
 /// Checks the format, and gives the id. Without an `owner`, either format is taken.
@@ -61,7 +90,11 @@ pub(crate) fn begun_identity(id: &str, RecordId { number, run }: RecordId) -> St
 
 /// The last record of the log that the data had before the cluster began with them.
 pub(crate) fn begun_at(text: &str) -> Option<RecordId> {
-    let (number, run) = text.lines().find_map(|line| line.strip_prefix(BEGUN_AT))?.trim().split_once(' ')?;
+    record_after(text, BEGUN_AT)
+}
+
+fn record_after(text: &str, words: &str) -> Option<RecordId> {
+    let (number, run) = text.lines().find_map(|line| line.strip_prefix(words))?.trim().split_once(' ')?;
     Some(RecordId { number: number.parse().ok()?, run: run.parse().ok()? })
 }
 
@@ -72,11 +105,11 @@ pub(crate) fn new_id() -> io::Result<String> {
 }
 
 pub(crate) fn restored_line(from: &str, revision: Revision) -> String {
-    format!("restored from {from}{AT_REVISION}{revision}\n")
+    format!("{RESTORED_FROM}{from}{AT_REVISION}{revision}\n")
 }
 
 pub(crate) fn restored_at(text: &str) -> Option<Revision> {
-    let line = text.lines().find(|line| line.starts_with("restored from "))?;
+    let line = text.lines().find(|line| line.starts_with(RESTORED_FROM))?;
     line.rsplit_once(AT_REVISION)?.1.trim().parse().ok().map(Revision)
 }
 

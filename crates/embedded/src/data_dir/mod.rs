@@ -10,4 +10,7 @@ pub(crate) mod open_errors;
 pub(crate) mod set_aside;
 mod unwritten;
 
-pub(crate) use self::{from_backup::RestoreTarget, identity::new_id};
+pub(crate) use self::{
+    from_backup::{RestoreTarget, holds_store},
+    identity::new_id,
+};

@@ -14,12 +14,16 @@ use crate::{
     disk::reserve,
     durable::read_only::ReadOnlyDatabase,
     limits::CHECK_MEMORY_MB,
-    log::wal::mark::{self, Marked},
+    log::{
+        archive_hold,
+        wal::mark::{self, Marked},
+    },
     tables::Tables,
 };
 
 /// What a start makes. Any other file may be the only copy of something.
-const MADE_BY_A_START: [&str; 8] = ["LOCK", "IDENTITY", current::FILE, mark::FILE, reserve::FILE, reserve::INODES, FIRST, RESTORING];
+const MADE_BY_A_START: [&str; 9] =
+    ["LOCK", "IDENTITY", current::FILE, mark::FILE, archive_hold::FILE, reserve::FILE, reserve::INODES, FIRST, RESTORING];
 
 /// Whether a data directory that no server uses holds such a store. Tables, log and mark must all say so: each may have been lost by itself.
 pub(super) fn is_unwritten<T: Tables>(root: &Path) -> bool {
@@ -30,7 +34,8 @@ pub(super) fn is_unwritten<T: Tables>(root: &Path) -> bool {
 fn look<T: Tables>(root: &Path) -> Option<bool> {
     for file in fs::read_dir(root).ok()? {
         let name = file.ok()?.file_name();
-        if !MADE_BY_A_START.iter().any(|known| name == *known) {
+        // Checkpoints are copies of the tables, which a start removes.
+        if name != "checkpoints" && !MADE_BY_A_START.iter().any(|known| name == *known) {
             return Some(false);
         }
     }

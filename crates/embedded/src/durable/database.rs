@@ -23,6 +23,7 @@ use crate::{
     disk::{full_disk::FullDisk, reserve},
     log::{
         CommitLog,
+        archive_hold::ArchiveHold,
         commit_record::{CommitRecord, RequestChange},
         wal::{RecordId, mark::AppliedPosition},
     },
@@ -54,6 +55,7 @@ pub(crate) struct EngineContext {
     pub(crate) full_disk: Arc<FullDisk>,
     /// Wakes the write-back thread.
     pub(crate) signal: Arc<Signal>,
+    pub(crate) archive: Option<Arc<ArchiveHold>>,
 }
 
 pub(crate) struct Database<T> {

@@ -3,6 +3,7 @@
 //!
 //! It orders nothing: the committer does. It must not know which engine keeps the tables.
 
+mod archive_source;
 mod commit;
 pub(crate) mod database;
 mod delete_expired;
@@ -25,11 +26,12 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use kvstore_storage::{EngineError, Held, OpenError, Position, Shortage};
+use kvstore_storage::{ArchiveSource, EngineError, Held, OpenError, Position, Shortage};
 use kvstore_types::{Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp, WriteBatch};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::{
+    archive_source::EngineSource,
     database::{Database, EngineContext, stored_tip},
     write_back::WriteBack,
 };
@@ -41,8 +43,15 @@ use crate::{
     config::EmbeddedConfig,
     data_dir::{data_directory::DataDirectory, identity::Owner, open_errors::start_error},
     disk::{free_space::Space, reserve},
-    engine::{Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts, WriteAvailability},
-    log::{CommitLog, change_feed::ChangeFeed, wal::RecordId},
+    engine::{
+        Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts, RoleOfNode, WriteAvailability,
+    },
+    log::{
+        CommitLog,
+        archive_hold::{self, ArchiveHold},
+        change_feed::ChangeFeed,
+        wal::RecordId,
+    },
     tables::Tables,
 };
 
@@ -90,7 +99,8 @@ impl<T: Tables> DurableEngine<T> {
 
     fn open_as(config: &EmbeddedConfig, owner: Owner, start: &mut Start<'_, T>) -> Result<Self, OpenError> {
         let directory = DataDirectory::open(&config.data_dir, owner)?;
-        let context = EngineContext { directory, config: config.clone(), full_disk: Arc::default(), signal: Arc::default() };
+        let archive = ArchiveHold::open(config).map(Arc::new);
+        let context = EngineContext { directory, config: config.clone(), full_disk: Arc::default(), signal: Arc::default(), archive };
         let unusable = |error: std::io::Error| OpenError::Unusable { path: config.data_dir.clone(), reason: error.to_string() };
         reserve::release_if_full(&config.data_dir).map_err(unusable)?;
         let mut open = || start(T::open(&context.directory.current(), &context.directory, config, None)?, &context);
@@ -101,6 +111,9 @@ impl<T: Tables> DurableEngine<T> {
             }
             opened => opened?,
         };
+        if context.archive.is_none() {
+            archive_hold::forget(&config.data_dir);
+        }
         reserve::keep(&config.data_dir, reserve::START_BYTES);
         let space = Space::new(config.data_dir.clone(), config.free_space_floor_bytes);
         let database = Arc::new(ArcSwap::from_pointee(database));
@@ -208,6 +221,10 @@ impl<T: Tables> Engine for DurableEngine<T> {
 
     fn checkpoints(&self) -> Option<PathBuf> {
         Some(self.context.directory.checkpoints())
+    }
+
+    fn archive_source(self: Arc<Self>, role: RoleOfNode) -> Option<Arc<dyn ArchiveSource>> {
+        Some(Arc::new(EngineSource::new(&self, &self.database, &self.context, role)?))
     }
 
     fn identity(&self) -> Option<String> {

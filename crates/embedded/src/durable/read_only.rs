@@ -13,8 +13,11 @@ use crate::{
     data_dir::{data_directory, open_errors::file_error},
     limits::CHECK_MEMORY_MB,
     log::wal::{Recovery, mark::AppliedPosition},
-    tables::Tables,
+    tables::{Tables, layout::Tip},
 };
+
+/// Memory for reading one record, in MiB.
+const TIP_MEMORY_MB: u64 = 32;
 
 /// The tables, and the log that a start would replay.
 pub(crate) struct ReadOnlyDatabase<T> {
@@ -41,6 +44,11 @@ impl<T: Tables> ReadOnlyDatabase<T> {
 /// Where the database in this directory ends. It has no log, as in a backup.
 pub(crate) fn reached<T: Tables>(path: &Path) -> Result<AppliedPosition, OpenError> {
     ReadOnlyDatabase::<T>::open(path, "", CHECK_MEMORY_MB)?.reached().map_err(|error| OpenError::Damaged(error.to_string()))
+}
+
+/// The tip of the tables in this directory, whatever a log beside them has.
+pub(crate) fn tip<T: Tables>(path: &Path) -> Result<Tip, OpenError> {
+    stored_tip(&T::open_read_only(path, TIP_MEMORY_MB)?).map_err(|error| OpenError::Damaged(error.to_string()))
 }
 
 /// When the store in a data directory that no process uses was last written, if that can be read.

@@ -12,6 +12,7 @@ use crate::{
     data_dir::open_errors::{file_error, start_error},
     log::{
         CommitLog,
+        archive_hold::{self, Note},
         change_feed::ChangeFeed,
         commit_record::CommitRecord,
         local::LocalLog,
@@ -42,14 +43,14 @@ pub(super) fn recover<T: Tables>(tables: T, context: &EngineContext, marked: Opt
     let log = Recovery::read(&path.join(LOG), directory.identity(), tip.record).map_err(unreadable)?;
     let reached = reached(tip, &log).map_err(start_error)?;
     if !mark::accepts_loss(directory.root()) {
-        refuse_loss(directory.root(), path, marked, reached, &log)?;
+        refuse_loss(directory.root(), path, marked, reached, &log).map_err(|error| naming_archive(directory.root(), error))?;
     }
     if let Some(kept) = log.cut(&directory.damaged()).map_err(unreadable)? {
         report_cut(&log, &kept, reached.position);
     }
     let appended = WriteAheadLog::begin(&path.join(LOG), directory.identity(), &log).map_err(unreadable)?;
     let feed = ChangeFeed::of_wal(directory.identity(), path, &appended, config.budget.part(config.budget.limit() / 2));
-    let local = Arc::new(LocalLog::new(appended, feed));
+    let local = Arc::new(LocalLog::new(appended, feed, context.archive.clone()));
     let database = Database::new(tables, path.clone(), tip, Arc::clone(&local) as _, context);
     log.replay(|record| replay(&database, record)).and_then(|()| database.write_back(WhenFull::Fail)).map_err(start_error)?;
     local.purge(tip.record.number, &config.changes_kept, 0);
@@ -64,6 +65,16 @@ fn refuse_loss(root: &Path, database: &Path, marked: Option<&Marked>, reached: A
     match damage {
         Some((true, damage)) => Err(refusal(root, database, &damage)),
         _ => Ok(()),
+    }
+}
+
+/// Adds to a refusal where the missing writes may still be.
+fn naming_archive(root: &Path, error: OpenError) -> OpenError {
+    match (error, archive_hold::read(root)) {
+        (OpenError::Incomplete(text), Some(Note { place, .. })) => {
+            OpenError::Incomplete(format!("{text}. The archive may have them: `kvstore restore {place} --data-dir NEW_DIR`"))
+        }
+        (error, _) => error,
     }
 }
 

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     cluster::{CopyOrigin, Replica},
     limits::CHECK_MEMORY_MB,
-    log::{commit_record::CommitRecord, wal::RecordId},
+    log::{archive_hold::HeldLog, commit_record::CommitRecord, wal::RecordId},
     state::State as _,
     tables::Tables,
 };
@@ -26,12 +26,12 @@ impl<T: Tables> DurableEngine<T> {
         self.context.directory.identity()
     }
 
-    /// Has a cluster begin with these data, under an id, once they are opened again.
-    pub(crate) fn begin_cluster(&self, id: &str) -> Result<(), EngineError> {
+    /// Has a cluster begin with these data, under an id, once they are opened again. `origin`: their name in an archive until now.
+    pub(crate) fn begin_cluster(&self, id: &str, origin: &str) -> Result<(), EngineError> {
         let database = self.database.load();
         database.write_back(WhenFull::Fail)?;
         database.tables.flush(true)?;
-        self.context.directory.begin_cluster(id, database.tip().record).map_err(|error| EngineError::Write(error.to_string()))
+        self.context.directory.begin_cluster(id, origin, database.tip().record).map_err(|error| EngineError::Write(error.to_string()))
     }
 }
 
@@ -73,6 +73,10 @@ impl<T: Tables> Replica for DurableEngine<T> {
 
     fn floor_bytes(&self) -> u64 {
         self.space.floor_bytes()
+    }
+
+    fn held_for_archive(&self) -> Option<HeldLog> {
+        self.context.archive.as_ref().map(|hold| hold.held())
     }
 
     fn install(&self, copy: &Path) -> Result<(), EngineError> {

@@ -46,6 +46,13 @@ pub struct ChangeFeed {
     budget: Budget,
     history: Arc<dyn History>,
     tail: RwLock<Tail>,
+    opened_at: RecordId,
+}
+
+/// The records of a history that are known to be applied.
+pub(crate) struct Readable {
+    pub(crate) after: u64,
+    pub(crate) end: FeedCursor,
 }
 
 /// The end of what is applied.
@@ -107,7 +114,7 @@ impl ChangeFeed {
     /// The feed of a history that is applied up to `end`.
     pub(crate) fn new(history: Arc<dyn History>, end: FeedCursor, budget: Budget) -> Self {
         let tail = Tail { end, copied: 0, latest: LatestRecords::new(&budget), waiters: Waiters::default() };
-        Self { budget, history, tail: RwLock::new(tail) }
+        Self { budget, history, tail: RwLock::new(tail), opened_at: RecordId { number: end.record, run: end.run } }
     }
 
     /// Shows a record, once it is applied.
@@ -131,6 +138,17 @@ impl ChangeFeed {
     /// The place after all that is applied.
     pub(crate) fn end(&self) -> FeedCursor {
         self.tail.read().end
+    }
+
+    /// The last record when the log was opened.
+    pub(crate) const fn opened_at(&self) -> RecordId {
+        self.opened_at
+    }
+
+    /// The log itself, for a reader of whole records.
+    pub(crate) fn history(&self) -> (&dyn History, Readable) {
+        let tail = self.tail.read();
+        (&*self.history, Readable { after: tail.copied, end: tail.end })
     }
 
     /// Goes on after a copy from another node. The changes in between are unknown: every earlier cursor ends, also that of a waiting listener.

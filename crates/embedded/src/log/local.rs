@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use super::{
     CommitLog,
+    archive_hold::ArchiveHold,
     change_feed::ChangeFeed,
     commit_record::CommitRecord,
     wal::{
@@ -24,11 +25,12 @@ pub(crate) struct LocalLog {
     feed: Arc<ChangeFeed>,
     /// Set once what was recovered is served.
     mark: OnceLock<HighWaterMark>,
+    archive: Option<Arc<ArchiveHold>>,
 }
 
 impl LocalLog {
-    pub(crate) fn new(wal: WriteAheadLog, feed: ChangeFeed) -> Self {
-        Self { figures: wal.figures(), wal: Mutex::new(wal), feed: Arc::new(feed), mark: OnceLock::new() }
+    pub(crate) fn new(wal: WriteAheadLog, feed: ChangeFeed, archive: Option<Arc<ArchiveHold>>) -> Self {
+        Self { figures: wal.figures(), wal: Mutex::new(wal), feed: Arc::new(feed), mark: OnceLock::new(), archive }
     }
 
     /// Notes from now on how far acknowledged writes go.
@@ -71,7 +73,8 @@ impl CommitLog for LocalLog {
 
     fn purge(&self, persisted: u64, kept: &ChangesKept, missing_bytes: u64) -> bool {
         let mut wal = self.wal.lock();
-        wal.purge(persisted, kept, missing_bytes);
+        let released = self.archive.as_ref().map_or(u64::MAX, |hold| hold.released(&wal.closed_segments(), missing_bytes));
+        wal.purge(persisted.min(released), kept, missing_bytes);
         wal.last().number > persisted
     }
 

@@ -8,6 +8,7 @@
 //!
 //! On one node the order is that of its write-ahead log (`local.rs`).
 
+pub(crate) mod archive_hold;
 pub(crate) mod change_feed;
 pub(crate) mod commit_record;
 pub(crate) mod local;

@@ -1,6 +1,7 @@
-//! `kvstore check`: reads all that a data directory or a backup holds, and says what is damaged. It changes nothing.
+//! `kvstore check`: reads all that a data directory, a backup or an archive holds, and says what is damaged. It changes nothing.
 
 use std::{
+    fmt::Display,
     io::{self, Write},
     path::{Path, PathBuf},
     time::Instant,
@@ -8,10 +9,15 @@ use std::{
 
 use clap::Args;
 use indicatif::HumanBytes;
+use kvstore_archive::{CheckedArchive, is_archive, time_text};
 use kvstore_embedded::{CHECK_MEMORY_MB, check_database, check_embedded};
+use kvstore_objects::Place;
 use kvstore_storage::{BackupDir, CheckObserver, CheckProgress, Checked, Finding};
 
+use super::restore::place_of;
 use crate::{
+    archive,
+    client_args::server::block_on_many,
     error::Fatal,
     exit::Exit,
     terminal::{
@@ -22,17 +28,18 @@ use crate::{
     },
 };
 
-const HELP: &str = "Exit codes: 0 sound; 2 wrong usage; 3 the directory can't be checked: in use, not ours, of a newer version; 4 damaged.\n\
+const HELP: &str = "Exit codes: 0 sound; 2 wrong usage; 3 the directory can't be checked: in use, not ours, of a newer version; 4 damaged; \
+7 the object storage can't be reached.\n\
 Each finding is a line on stdout: its place, its key with control characters escaped, and what is wrong.\n\
 With -o json each is a line {\"finding\": {...}} or {\"note\": ...}, and the last line says what was read and how many findings there were.";
 
-/// Read everything in a data directory or a backup, and report damage
+/// Read everything in a data directory, a backup or an archive, and report damage
 ///
-/// No server may use the directory. Nothing in it is changed.
+/// No server may use a data directory; an archive may be in use. Nothing is changed.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct Check {
-    /// A backup, or a data directory
+    /// A backup, a data directory, or the place of an archive: `s3://BUCKET/PATH`, or a directory
     dir: Option<PathBuf>,
 
     /// The data directory, if none is named before
@@ -51,8 +58,14 @@ impl Check {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         let started = Instant::now();
         let dir = self.dir.or(self.data_dir).unwrap_or_default();
-        let progress = Progress::start(self.progress, Items::Records, Total::Items(0), Amount::default());
+        let place = place_of(&dir)?;
+        let is_archive = place.directory().is_none_or(is_archive);
+        let items = if is_archive { Items::Nothing } else { Items::Records };
+        let progress = Progress::start(self.progress, items, Total::Items(0), Amount::default());
         let mut observer = Observer { progress, is_json: self.answer.is_json(), findings: 0, reached: Amount::default(), failed: None };
+        if is_archive {
+            return block_on_many(check_archive(&place, observer, started));
+        }
         let checked = if BackupDir::is_one(&dir) {
             backup(&dir, &mut observer)
         } else {
@@ -73,14 +86,44 @@ impl Check {
         }
         let read = format!("{items} records, {}, in {:.1} s", HumanBytes(bytes), started.elapsed().as_secs_f64());
         let upto = position.map_or(String::new(), |position| format!(", up to revision {}", position.revision));
-        let (dir, findings) = (dir.display(), observer.findings);
-        if findings == 0 {
-            writeln!(io::stdout(), "sound: {dir} ({read}{upto})")?;
-            return Ok(Exit::Ok);
-        }
-        let noun = if findings == 1 { "finding" } else { "findings" };
-        writeln!(io::stdout(), "DAMAGED: {dir}, {findings} {noun} ({read}{upto})")?;
-        Ok(Exit::Damaged)
+        verdict(&dir.display(), observer.findings, &format!("{read}{upto}"))?;
+        Ok(if observer.findings == 0 { Exit::Ok } else { Exit::Damaged })
+    }
+}
+
+/// An archive: all its objects, and what can be restored from them.
+async fn check_archive(place: &Place, mut observer: Observer, started: Instant) -> anyhow::Result<Exit> {
+    let checked = kvstore_archive::check(&archive::open(place)?, &mut observer).await;
+    observer.progress.end(observer.reached);
+    if let Some(error) = observer.failed {
+        return Err(error.into());
+    }
+    let CheckedArchive { read: CheckProgress { items, bytes, .. }, spans } = checked.map_err(Fatal::from)?;
+    let (findings, seconds) = (observer.findings, started.elapsed().as_secs_f64());
+    if observer.is_json {
+        let spans = spans.iter().map(|span| {
+            serde_json::json!({
+                "history": span.history.to_string(), "from": time_text(span.from.stamp), "to": time_text(span.to.stamp),
+                "from_revision": span.from.revision.0, "to_revision": span.to.revision.0,
+            })
+        });
+        output::print_line(&serde_json::json!({
+            "sound": findings == 0, "place": place.to_string(), "findings": findings, "objects": items, "bytes": bytes, "seconds": seconds,
+            "restorable": spans.collect::<Vec<_>>(),
+        }))?;
+    } else {
+        spans.iter().try_for_each(|span| writeln!(io::stdout(), "restorable: {span}"))?;
+        verdict(place, findings, &format!("{items} objects, {}, in {seconds:.1} s", HumanBytes(bytes)))?;
+    }
+    Ok(if findings == 0 { Exit::Ok } else { Exit::Damaged })
+}
+
+/// The last line for people.
+fn verdict(checked: &impl Display, findings: u64, read: &str) -> io::Result<()> {
+    match findings {
+        0 => writeln!(io::stdout(), "sound: {checked} ({read})"),
+        1 => writeln!(io::stdout(), "DAMAGED: {checked}, 1 finding ({read})"),
+        _ => writeln!(io::stdout(), "DAMAGED: {checked}, {findings} findings ({read})"),
     }
 }
 

@@ -1,42 +1,66 @@
-//! `kvstore restore`: a data directory from a backup. No server runs while it does, and none is started.
+//! `kvstore restore`: a data directory from a backup or an archive. No server runs while it does, and none is started.
 
 use std::{
     fs,
     io::{self, Write},
     os::unix::fs::MetadataExt as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
+use anyhow::ensure;
 use clap::Args;
 use indicatif::HumanBytes;
-use kvstore_embedded::restore_embedded;
-use kvstore_storage::BackupDir;
+use kvstore_archive::{ArchiveError, HistoryId, Moment, Wanted, is_archive, time_text};
+use kvstore_embedded::{begin_restore, holds_store, restore_embedded};
+use kvstore_objects::Place;
+use kvstore_storage::{BackupDir, Clock as _, SystemClock};
 use rustix::process::geteuid;
+use serde_json::json;
 
 use super::backup::check_place;
 use crate::{
+    archive,
+    client_args::server::block_on_many,
     error::Fatal,
-    exit::{BACKUP_HELP, Exit},
+    exit::Exit,
     resources::keep_files_private,
     terminal::{
         amount::{Amount, Items, Total},
+        escape::escape_for_terminal,
         output::{self, OutputArgs},
         progress::{Progress, Shown},
     },
 };
 
-/// Make a data directory from a backup
+const HELP: &str = "Exit codes: 0 done; 2 wrong usage, a moment that the archive does not have, or the object storage refused; 3 a directory \
+can't be used: it holds something, is full, or is no backup or archive that this version reads; 4 the backup or the archive is damaged; 7 the \
+object storage can't be reached; 130 a signal cut it short.";
+
+/// Make a data directory from a backup or an archive
 ///
 /// Every file's checksum is compared on the way. The new store has an identity of its own. Nothing is started.
 #[derive(Debug, Args)]
-#[command(after_help = BACKUP_HELP)]
+#[command(after_help = HELP)]
 pub(super) struct Restore {
-    /// The directory that `kvstore backup` made
-    backup: PathBuf,
+    /// The directory that `kvstore backup` made, or the place of an archive: `s3://BUCKET/PATH`, or a directory
+    #[arg(value_name = "BACKUP")]
+    from: PathBuf,
 
     /// The data directory to make; it must not exist yet, be empty, or hold a store that was never written to
     #[arg(long, env = "KVSTORE_DATA_DIR", value_name = "DIR")]
     data_dir: PathBuf,
+
+    /// Of an archive: the moment to restore, as a time (2026-12-21T12:00:00Z) or a revision [default: the newest]
+    #[arg(long, value_name = "TIME|REVISION")]
+    at: Option<Moment>,
+
+    /// Of an archive that has several: the history to follow, as `kvstore check` names it [default: the newest]
+    #[arg(long, value_name = "ID")]
+    history: Option<HistoryId>,
+
+    /// Do nothing where the data directory has a store, or the archive's place is empty: for the start of a container
+    #[arg(long)]
+    if_new: bool,
 
     /// How progress is shown on stderr
     #[arg(long, value_name = "FORM", default_value = "auto")]
@@ -46,11 +70,33 @@ pub(super) struct Restore {
     answer: OutputArgs,
 }
 
+/// The place that an argument names. A path need not be text.
+pub(super) fn place_of(argument: &Path) -> anyhow::Result<Place> {
+    Ok(argument.to_str().filter(|text| !text.trim().is_empty()).map_or_else(|| Ok(argument.into()), str::parse)?)
+}
+
 impl Restore {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         keep_files_private();
+        let place = place_of(&self.from)?;
+        if self.if_new && holds_store(&self.data_dir) {
+            return self.skipped(&format!("{} has a store", self.data_dir.display()));
+        }
         check_place(&self.data_dir)?;
-        let backup = BackupDir::open(&self.backup).map_err(Fatal::from)?;
+        let names_moment = self.at.is_some() || self.history.is_some();
+        match place.directory() {
+            Some(dir) if BackupDir::is_one(dir) => {
+                ensure!(!names_moment, "{place} is a backup, which holds one moment; --at and --history are for an archive");
+                self.backup()
+            }
+            // An empty directory may be an archive that is not begun; anything else gets the refusal of a backup.
+            Some(dir) if !is_archive(dir) && !((names_moment || self.if_new) && is_bare(dir)) => self.backup(),
+            _ => block_on_many(self.archive(&place)),
+        }
+    }
+
+    fn backup(&self) -> anyhow::Result<Exit> {
+        let backup = BackupDir::open(&self.from).map_err(Fatal::from)?;
         let (files, bytes) = (backup.manifest().files.len(), backup.manifest().bytes());
         let mut progress = Progress::start(self.progress, Items::Nothing, Total::Bytes(bytes), Amount::default());
         let mut copied = Amount::default();
@@ -60,18 +106,66 @@ impl Restore {
         });
         progress.end(copied);
         let restored = restored.map_err(Fatal::from)?;
-        let dir = self.data_dir.display();
+        let revision = restored.position.revision;
+        let what = format!("revision {revision} ({files} files, {})", HumanBytes(bytes));
+        self.done(&what, json!({"revision": revision.0, "files": files, "bytes": bytes}), &restored.identity, &backup.manifest().identity)
+    }
+
+    async fn archive(&self, place: &Place) -> anyhow::Result<Exit> {
+        let archive = archive::open(place)?;
+        let wanted = (Wanted { at: self.at, history: self.history }, SystemClock::default().wall());
+        let mut progress = Progress::start(self.progress, Items::Nothing, Total::Unknown, Amount::default());
+        let mut copied = Amount::default();
+        let open = || anyhow::Ok(begin_restore(&self.data_dir).map_err(Fatal::from)?);
+        let restored = kvstore_archive::restore(&archive, wanted, open, &mut |reached| {
+            copied.bytes = reached.bytes;
+            progress.set_total(Total::Bytes(reached.bytes_expected));
+            progress.at(copied);
+        })
+        .await;
+        progress.end(copied);
+        let restored = match restored.map_err(anyhow::Error::downcast) {
+            Ok(restored) => restored,
+            Err(Ok(ArchiveError::Empty(place))) if self.if_new => return self.skipped(&format!("{place} holds no archive yet")),
+            Err(Ok(error)) => return Err(Fatal::from(error).into()),
+            Err(Err(error)) => return Err(error),
+        };
+        let kvstore_archive::Restored { sink, store, history, record, position, files, records, bytes, faults } = restored;
+        let identity = sink.finish(&store, record, position).map_err(Fatal::from)?;
+        for fault in faults {
+            writeln!(io::stderr(), "warning: {}; the restore did without it, and lacks nothing", escape_for_terminal(&fault))?;
+        }
+        let (revision, time) = (position.revision, time_text(position.stamp));
+        let what = format!("revision {revision} of {time} ({files} files and {records} records of log, {})", HumanBytes(bytes));
+        let facts = json!({"revision": revision.0, "files": files, "bytes": bytes, "records": records, "time": time, "history": history.to_string()});
+        self.done(&what, facts, &identity, &store)
+    }
+
+    fn skipped(&self, reason: &str) -> anyhow::Result<Exit> {
         if self.answer.is_json() {
-            let directory = dir.to_string();
-            output::print_line(&serde_json::json!({
-                "revision": restored.position.revision.0, "files": files, "bytes": bytes, "directory": directory,
-                "identity": restored.identity, "made_from": backup.manifest().identity,
-            }))?;
+            output::print_line(&json!({"restored": false, "reason": reason, "directory": self.data_dir.display().to_string()}))?;
+        } else {
+            writeln!(io::stdout(), "nothing to restore: {reason}")?;
+        }
+        Ok(Exit::Ok)
+    }
+
+    /// Says what was restored: in words, or by the members of a JSON object.
+    fn done(&self, what: &str, mut facts: serde_json::Value, identity: &str, made_from: &str) -> anyhow::Result<Exit> {
+        let dir = self.data_dir.display();
+        if let Some(members) = facts.as_object_mut().filter(|_| self.answer.is_json()) {
+            let more = [
+                ("directory", json!(dir.to_string())),
+                ("identity", json!(identity)),
+                ("made_from", json!(made_from)),
+                ("restored", json!(true)),
+            ];
+            members.extend(more.map(|(name, value)| (name.to_owned(), value)));
+            output::print_line(&facts)?;
             return Ok(Exit::Ok);
         }
-        let bytes = HumanBytes(bytes);
-        writeln!(io::stdout(), "restored revision {} ({files} files, {bytes}) into {dir}", restored.position.revision)?;
-        writeln!(io::stdout(), "it is a store of its own, {}, made from {}", restored.identity, backup.manifest().identity)?;
+        writeln!(io::stdout(), "restored {what} into {dir}")?;
+        writeln!(io::stdout(), "it is a store of its own, {identity}, made from {made_from}")?;
         if fs::metadata(&self.data_dir)?.uid() == geteuid().as_raw() {
             writeln!(io::stdout(), "start it with: kvstore serve --data-dir {dir}")?;
         } else {
@@ -79,4 +173,10 @@ impl Restore {
         }
         Ok(Exit::Ok)
     }
+}
+
+/// Whether a directory has nothing but what a file system or a first start leaves. One that is not there has nothing.
+fn is_bare(dir: &Path) -> bool {
+    let is_left = |name: &str| name.starts_with('.') || name.starts_with("kvstore-") || ["lost+found", "files"].contains(&name);
+    fs::read_dir(dir).into_iter().flatten().flatten().all(|file| file.file_name().to_str().is_some_and(is_left))
 }

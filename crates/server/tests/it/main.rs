@@ -2,6 +2,7 @@
 
 mod access;
 mod application;
+mod archive;
 mod backup;
 mod bars;
 mod bench;

@@ -19,6 +19,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kvstore-objects", &["kvstore-tls"]),
     ("kvstore-storage", &["kvstore-types"]),
     ("kvstore-embedded", &["kvstore-storage", "kvstore-types"]),
+    ("kvstore-archive", &["kvstore-storage", "kvstore-types"]),
     ("kvstore-postgres", &["kvstore-storage", "kvstore-tls", "kvstore-types"]),
     ("kvstore-service", &["kvstore-storage", "kvstore-types"]),
     ("kvstore-api", &["kvstore-net", "kvstore-service", "kvstore-types"]),
@@ -28,6 +29,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "kvstore",
         &[
             "kvstore-api",
+            "kvstore-archive",
             "kvstore-client",
             "kvstore-embedded",
             "kvstore-objects",
@@ -52,6 +54,7 @@ const TEST_ARROWS: &[(&str, &[&str])] = &[
     ("kvstore-objects", &["kvstore-testkit"]),
     ("kvstore-embedded", &["kvstore-conformance", "kvstore-testkit"]),
     ("kvstore-postgres", &["kvstore-conformance", "kvstore-embedded", "kvstore-testkit"]),
+    ("kvstore-archive", &["kvstore-embedded", "kvstore-testkit"]),
     ("kvstore-service", &["kvstore-embedded"]),
     ("kvstore-api", &["kvstore-embedded", "kvstore-storage"]),
     ("kvstore", &["kvstore-testkit"]),

@@ -54,6 +54,12 @@ impl Checkpoint {
         &self.files
     }
 
+    /// The directory that the files lie in.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.dir.0
+    }
+
     /// Opens a file for reading.
     pub fn open(&self, file: &BackupFile) -> io::Result<impl io::Read + use<>> {
         File::open(self.dir.0.join(&file.name))

@@ -2,7 +2,7 @@
 
 use std::{future::Future, path::Path, pin::pin, sync::Arc};
 
-use kvstore_storage::{Budget, MemoryPlan, Position};
+use kvstore_storage::{ArchiveRole, Budget, MemoryPlan, Position, RecordId};
 use kvstore_types::{FeedCursor, FeedQuery, Key, Projection, Revision};
 use openraft::{BasicNode, EntryPayload, RaftNetworkFactory as _, RaftNetworkV2 as _, entry::RaftEntry as _, network::RPCOption};
 use tempfile::TempDir;
@@ -42,7 +42,8 @@ struct Follower {
 
 impl Follower {
     async fn start(dir: &Path) -> Self {
-        let (mut opened, config) = (None, EmbeddedConfig { memory: MemoryPlan::from_mb(64), ..EmbeddedConfig::new(dir) });
+        let (mut opened, config) =
+            (None, EmbeddedConfig { memory: MemoryPlan::from_mb(64), archive_hold_bytes: Some(0), ..EmbeddedConfig::new(dir) });
         let engine = RocksEngine::open_member(&config, &mut |of| {
             let log = RaftLog::open(&of.root.join("raft"), of.identity, None, ChangesKept::default()).expect("a log");
             let end = FeedCursor { record: of.applied.number, run: of.applied.run, ..FeedCursor::default() };
@@ -203,6 +204,10 @@ async fn the_history_has_no_changes_of_an_entry_that_was_passed_over() {
     let node = Follower::start(dir.path()).await;
     node.commit(1, vec![delete(1, 0, "first", 0), delete(1, 1, "decided on another state", 0), delete(1, 2, "last", 1)]).await;
     assert_eq!(node.changed_keys(), ["first", "last"]);
+    let source = Arc::clone(&node.engine).archive_source(Box::new(|| ArchiveRole::Leader)).expect("it has an archive");
+    let archived = source.read_after(RecordId::default(), u64::MAX).expect("readable");
+    let revisions: Vec<_> = archived.iter().map(|record| (record.heads.is_empty(), record.position.map(|at| at.revision.0))).collect();
+    assert_eq!(revisions, [(false, Some(1)), (true, None), (false, Some(2))], "as the archive reads it");
     node.engine.flush().expect("flushed");
     let restarted = crate::cluster::passed_over::PassedOver::default();
     restarted.load(&*node.engine).expect("readable");

@@ -10,6 +10,14 @@ use crate::log::wal::{LogOffset, LogReader, Record, Records};
 pub(crate) trait History: Send + Sync {
     /// Begins to read.
     fn records(&self) -> Box<dyn HistoryReader + '_>;
+
+    /// Where the successor of a record begins, if the log has it. A log that is read by numbers needs no offset.
+    ///
+    /// # Errors
+    /// The log can't be read.
+    fn offset_after(&self, _record: u64) -> io::Result<Option<LogOffset>> {
+        Ok(Some(LogOffset::default()))
+    }
 }
 
 /// Reads records, mostly one after the other.
@@ -26,6 +34,10 @@ pub(crate) trait HistoryReader {
 impl History for LogReader {
     fn records(&self) -> Box<dyn HistoryReader + '_> {
         Box::new(Self::records(self))
+    }
+
+    fn offset_after(&self, record: u64) -> io::Result<Option<LogOffset>> {
+        Self::offset_after(self, record)
     }
 }
 

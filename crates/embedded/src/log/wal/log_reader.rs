@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    reader::{Fault, Record, SegmentReader},
+    reader::{Fault, Record, SegmentReader, first_number},
     segment::{self, FIRST_RECORD, Name},
 };
 
@@ -39,6 +39,26 @@ impl LogReader {
     /// Reads records that are in the log by now.
     pub(crate) const fn records(&self) -> Records<'_> {
         Records { log: self, segment: None }
+    }
+
+    /// Where the successor of a record begins, if the log has it. The heads of one segment are read.
+    pub(crate) fn offset_after(&self, record: u64) -> io::Result<Option<LogOffset>> {
+        for name in segment::list(&self.dir, &self.store)?.into_iter().rev() {
+            let first = match first_number(&name) {
+                // It was purged meanwhile.
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                first => first?,
+            };
+            let Some(before) = first.and_then(|first| (record + 1).checked_sub(first)) else { continue };
+            let Some(mut reader) = self.open(&name, FIRST_RECORD)? else { break };
+            for _ in 0..before {
+                if reader.next_with(&mut |_| false)?.is_err() {
+                    return Ok(None);
+                }
+            }
+            return Ok(Some(LogOffset { segment: name.number, offset: reader.at() }));
+        }
+        Ok(None)
     }
 
     fn open(&self, name: &Name, offset: u64) -> io::Result<Option<SegmentReader>> {

@@ -20,6 +20,7 @@ mod figures;
 mod log_reader;
 pub(crate) mod mark;
 mod reader;
+mod rebuilt;
 mod record;
 mod recovery;
 mod segment;
@@ -46,6 +47,7 @@ pub(crate) use self::{
     figures::LogFigures,
     log_reader::{LogOffset, LogReader, Records},
     reader::Record,
+    rebuilt::RebuiltLog,
     record::RecordId,
     recovery::Recovery,
 };

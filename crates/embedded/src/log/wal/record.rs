@@ -11,19 +11,11 @@
 //! | 40 to 44 | checksum of the heads |
 //! | 44 to 48 | checksum of the values |
 
+pub(crate) use kvstore_storage::RecordId;
+
 pub(super) const HEADER_BYTES: usize = 48;
 /// Records begin at multiples of it.
 pub(super) const ALIGNMENT: u64 = 8;
-
-/// What names a record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct RecordId {
-    /// One more than its predecessor's. The first record has 1.
-    pub(crate) number: u64,
-    /// A random number for each opening of the log, so that two records with one number, of which one was never acknowledged, are told
-    /// apart.
-    pub(crate) run: u64,
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {

@@ -16,8 +16,9 @@ use super::{
     requests::{ask_all, repeats},
 };
 use crate::{
+    archive::{Site, caught_up},
     cluster_nodes::Nodes,
-    running::{Server, eventually, expect_exit, kvstore, text},
+    running::{Server, eventually, expect_exit, kvstore, run, text},
 };
 
 /// Writes data of every kind, and waits until what was to expire has done so.
@@ -117,6 +118,37 @@ fn keep_a_cluster() {
             pack_data(&nodes.data(node), &set.join(format!("node-{node}.tar.zst")));
         }
     }
+}
+
+/// It has every kind of object: a single node's snapshot and log, then a gap, and those of the cluster that it began.
+#[test]
+#[ignore = "makes files in the tree"]
+fn keep_an_archive() {
+    let set = new_set(&format!("archive-{}", env!("CARGO_PKG_VERSION")));
+    let (site, nodes) = (Site::new(), Nodes::new(3));
+    let place = site.place();
+    let put = |server: &Server, key: &str| eventually("it is stored", || server.client(&["put", key], &[b'v'; 5_000]).status.success());
+    let server = Server::start(&nodes.data(0), &[]);
+    put(&server, "in the first snapshot");
+    server.stop();
+    let server = Server::start(&nodes.data(0), &["--archive", &place]);
+    caught_up(&server);
+    seed(&server);
+    save_entries(&server, &set.join("single.ndjson"));
+    server.stop();
+    let spans = expect_exit(&run(kvstore(&["check", &place, "-o", "json"]), b""), 0);
+    let spans: Value = serde_json::from_str(&spans).expect("JSON");
+    fs::write(set.join("single.txt"), format!("{}\n", spans.pointer("/restorable/0/to").and_then(Value::as_str).expect("a time")))
+        .expect("a file");
+    nodes.offline("init", 0, 0);
+    for key in ["of the first term", "of the second term"] {
+        let server = nodes.start_with(0, &[0, 1, 2], &["--archive", &place, "--archive-every", "1"]);
+        put(&server, key);
+        caught_up(&server);
+        save_entries(&server, &set.join("cluster.ndjson"));
+        server.stop();
+    }
+    archive::pack(Path::new(&place), &set.join("place.tar.zst"));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! stored/format-N/    a data directory that was `stopped`, one that was `killed`, a `backup` of the first; their entries
+//! stored/archive-V/   the `place` of an archive by version V; its entries at the end (`cluster`), and at an earlier time (`single`)
 //! stored/postgres-N/  a `dump` of a database, with its entries
 //! repeats.ndjson      the repeats of writes under idempotency keys
 //! ```
@@ -98,6 +99,26 @@ fn data_directories_and_backups_of_all_formats_open_whole() {
 }
 
 #[test]
+fn archives_of_all_versions_restore_whole() {
+    for set in sets("archive-") {
+        let (folder, dir) = (kept("stored").join(&set), TempDir::new().expect("a directory"));
+        archive::unpack(&folder.join("place.tar.zst"), dir.path());
+        let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
+        expect_exit(&run(kvstore(&["check", &path("place")]), b""), 0);
+        let earlier = fs::read_to_string(folder.join("single.txt")).expect("a time");
+        for (name, at) in [("cluster", &[][..]), ("single", &["--at", earlier.trim()])] {
+            let data = path(name);
+            expect_exit(&run(kvstore(&[&["restore", &path("place"), "--data-dir", &data], at].concat()), b""), 0);
+            is_whole(
+                &set,
+                &folder.join(format!("{name}.ndjson")),
+                |clock| async move { embedded(Path::new(&data), clock).expect("a store") },
+            );
+        }
+    }
+}
+
+#[test]
 fn databases_of_all_schemas_open_whole() {
     let postgres = Postgres::shared().expect("a cluster");
     for set in sets("postgres-") {
@@ -126,6 +147,7 @@ fn every_format_has_its_set() {
     let newest = u32::try_from(migrations.count()).expect("a few");
     let formats = (1..=DATA_FORMAT).map(|format| format!("format-{format}"));
     let wanted = formats.chain((FIRST_SCHEMA..=newest).map(|schema| format!("postgres-{schema}")));
+    let wanted = wanted.chain([format!("archive-{}", env!("CARGO_PKG_VERSION"))]);
     let missing: Vec<_> = wanted.filter(|set| !kept("stored").join(set).is_dir()).collect();
     assert!(missing.is_empty(), "`cargo test -p kvstore --test it compat::keep -- --ignored` makes the set of a new format: {missing:?}");
     // The `kvstore backup` of an older version then says that a newer one is needed, and not that the data is damaged.

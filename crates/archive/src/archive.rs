@@ -1,0 +1,191 @@
+//! `Archive`: the requests to a place, in the archive's own terms. Each one is counted; none is repeated here.
+
+use std::{collections::HashMap, fs, ops::Range, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use kvstore_storage::LogRecord;
+use kvstore_types::Timestamp;
+use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _, path::Path};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    error::ArchiveError,
+    limits::{DOWNLOADS_IN_FLIGHT, PART_BYTES},
+    log_object,
+    object::{FOLDERS, Object, Parsed, is_store},
+    snapshot_list::{FILES, ListedFile, SnapshotList, is_hash},
+};
+
+pub(crate) const REQUESTS_METRIC: &str = "kvstore_archive_requests_total";
+
+/// The archive at one place. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Archive {
+    objects: Arc<dyn ObjectStore>,
+    place: Arc<str>,
+}
+
+/// The files in a place, by their BLAKE3.
+#[derive(Debug, Default)]
+pub(crate) struct StoredFiles(pub(crate) HashMap<String, StoredFile>);
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StoredFile {
+    pub(crate) bytes: u64,
+    pub(crate) written: Timestamp,
+}
+
+impl StoredFiles {
+    /// Whether a file is there with its length.
+    pub(crate) fn verify(&self, file: &ListedFile) -> Result<(), ArchiveError> {
+        match self.0.get(&file.blake3).map(|stored| stored.bytes) {
+            None => Err(ArchiveError::Missing(file.label())),
+            Some(bytes) if bytes != file.bytes => {
+                Err(ArchiveError::damaged(&file.label(), &format!("it has {bytes} of {} bytes", file.bytes)))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+}
+
+/// Whether a directory of this machine looks like an archive, whole or not.
+#[must_use]
+pub fn is_archive(dir: &std::path::Path) -> bool {
+    let names =
+        |dir: &std::path::Path| fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|file| file.file_name().into_string().ok());
+    let has_objects = |name: String| is_store(&name) && FOLDERS.iter().any(|folder| dir.join(&name).join(folder).is_dir());
+    names(dir).any(has_objects) || names(&dir.join(FILES)).any(|name| is_hash(&name))
+}
+
+impl Archive {
+    /// `place` is how messages name it, and how a start knows it again.
+    #[must_use]
+    pub fn new(objects: Arc<dyn ObjectStore>, place: &str) -> Self {
+        Self { objects, place: place.into() }
+    }
+
+    pub(crate) fn place(&self) -> &str {
+        &self.place
+    }
+
+    /// All objects but files. Folders that are no store's are not looked into.
+    pub(crate) async fn list(&self) -> Result<Vec<Object>, ArchiveError> {
+        count("list");
+        let mut objects = Vec::new();
+        for folder in self.objects.list_with_delimiter(None).await?.common_prefixes.iter().filter(|folder| is_store(folder.as_ref())) {
+            count("list");
+            let (store, mut listing) = (Arc::from(folder.as_ref()), self.objects.list(Some(folder)));
+            while let Some(meta) = listing.try_next().await? {
+                match Object::parse(&store, below(folder, &meta)) {
+                    Parsed::Object(object) => objects.push(Object { written: written(&meta), bytes: meta.size, ..object }),
+                    Parsed::Unknown => return Err(ArchiveError::Newer(meta.location.to_string())),
+                    Parsed::Foreign => {}
+                }
+            }
+        }
+        Ok(objects)
+    }
+
+    pub(crate) async fn list_files(&self) -> Result<StoredFiles, ArchiveError> {
+        count("list");
+        let (folder, mut files) = (Path::from(FILES), StoredFiles::default());
+        let mut listing = self.objects.list(Some(&folder));
+        while let Some(meta) = listing.try_next().await? {
+            if is_hash(below(&folder, &meta)) {
+                files.0.insert(below(&folder, &meta).to_owned(), StoredFile { bytes: meta.size, written: written(&meta) });
+            }
+        }
+        Ok(files)
+    }
+
+    pub(crate) async fn put(&self, path: String, contents: Bytes) -> Result<(), ArchiveError> {
+        count("put");
+        self.objects.put(&path.into(), contents.into()).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn begin_parts(&self, path: String) -> Result<Box<dyn MultipartUpload>, ArchiveError> {
+        count("put");
+        Ok(self.objects.put_multipart(&path.into()).await?)
+    }
+
+    /// Deletes objects in their order. One that is not there is no error.
+    pub(crate) async fn delete(&self, paths: Vec<String>) -> Result<(), ArchiveError> {
+        if paths.is_empty() {
+            return Ok(());
+        }
+        count("delete");
+        let mut deleted = self.objects.delete_stream(stream::iter(paths.into_iter().map(|path| Ok(path.into()))).boxed());
+        while let Some(result) = deleted.next().await {
+            match result {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn read_log(&self, object: &Object) -> Result<Vec<LogRecord>, ArchiveError> {
+        log_object::decode(object, &self.get(object).await?)
+    }
+
+    pub(crate) async fn read_list(&self, object: &Object) -> Result<SnapshotList, ArchiveError> {
+        SnapshotList::decode(object, &self.get(object).await?)
+    }
+
+    /// The records of these objects, in their order; several are downloaded at one time.
+    pub(crate) fn read_logs(&self, objects: Vec<Object>) -> impl Stream<Item = Result<Vec<LogRecord>, ArchiveError>> + use<> {
+        let archive = self.clone();
+        in_order(objects.into_iter().map(move |object| {
+            let archive = archive.clone();
+            async move { archive.read_log(&object).await }
+        }))
+    }
+
+    /// All parts of these files, in their order; several are downloaded at one time. [`parts`] says which belong to a file.
+    pub(crate) fn read_files(&self, files: Vec<ListedFile>) -> impl Stream<Item = Result<Bytes, ArchiveError>> + use<> {
+        let objects = Arc::clone(&self.objects);
+        let ranges = files.into_iter().flat_map(|file| parts(file.bytes).map(move |range| (file.clone(), range)));
+        in_order(ranges.map(move |(file, range)| {
+            let objects = Arc::clone(&objects);
+            count("get");
+            async move { objects.get_range(&file.path().into(), range).await.map_err(|error| missing(error, file.label())) }
+        }))
+    }
+
+    async fn get(&self, object: &Object) -> Result<Bytes, ArchiveError> {
+        count("get");
+        let read = async { self.objects.get(&object.to_string().into()).await?.bytes().await };
+        read.await.map_err(|error| missing(error, object.to_string()))
+    }
+}
+
+/// The parts of a file of this length.
+pub(crate) fn parts(bytes: u64) -> impl Iterator<Item = Range<u64>> {
+    (0..bytes.div_ceil(PART_BYTES)).map(move |part| part * PART_BYTES..bytes.min((part + 1) * PART_BYTES))
+}
+
+pub(crate) fn count(operation: &'static str) {
+    metrics::counter!(REQUESTS_METRIC, "operation" => operation).increment(1);
+}
+
+/// Runs downloads as tasks, so that they go on while their reader writes to its disk.
+fn in_order<T: Send + 'static>(
+    downloads: impl Iterator<Item = impl Future<Output = Result<T, ArchiveError>> + Send + 'static>,
+) -> impl Stream<Item = Result<T, ArchiveError>> {
+    let tasks = stream::iter(downloads.map(|download| AbortOnDropHandle::new(tokio::spawn(download))));
+    tasks.buffered(DOWNLOADS_IN_FLIGHT).map(|joined| joined.map_err(ArchiveError::local)?)
+}
+
+fn missing(error: object_store::Error, label: String) -> ArchiveError {
+    if matches!(error, object_store::Error::NotFound { .. }) { ArchiveError::Missing(label) } else { error.into() }
+}
+
+fn below<'a>(folder: &Path, meta: &'a ObjectMeta) -> &'a str {
+    meta.location.as_ref().get(folder.as_ref().len() + 1..).unwrap_or_default()
+}
+
+fn written(meta: &ObjectMeta) -> Timestamp {
+    Timestamp::from_micros(meta.last_modified.timestamp_micros())
+}

@@ -1,0 +1,42 @@
+//! `Backoff`: exponential waits between the attempts of a step that fails.
+
+use std::time::{Duration, Instant};
+
+use super::context::Context;
+use crate::limits::{RETRY_WAIT_MAX, RETRY_WAIT_MIN, STOP_RETRY_WAIT};
+
+/// The longest wait, as a multiple of how far the archive may be behind.
+const WAIT_MAX_FACTOR: u32 = 6;
+
+#[derive(Default)]
+pub(super) struct Backoff {
+    failures: u32,
+    /// The last failure, and the wait after it.
+    wait: Option<(Instant, Duration)>,
+}
+
+impl Backoff {
+    /// Notes a failure. Gives the wait, which is at least `least`.
+    pub(super) fn fail(&mut self, context: &Context, least: Duration) -> Duration {
+        let every = context.options.every;
+        let doubled = RETRY_WAIT_MIN.min(every).saturating_mul(1 << self.failures.min(16));
+        let wait = doubled.min(RETRY_WAIT_MAX).min(every.saturating_mul(WAIT_MAX_FACTOR)).max(least);
+        (self.failures, self.wait) = (self.failures.saturating_add(1), Some((Instant::now(), wait)));
+        wait
+    }
+
+    pub(super) const fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    pub(super) fn is_over(&self, context: &Context) -> bool {
+        let limit = if context.finish.is_cancelled() { STOP_RETRY_WAIT } else { Duration::MAX };
+        self.wait.is_none_or(|(failed, wait)| failed.elapsed() >= wait.min(limit))
+    }
+
+    pub(super) async fn wait(&self, context: &Context) {
+        while !self.is_over(context) {
+            context.tick().await;
+        }
+    }
+}

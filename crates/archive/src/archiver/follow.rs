@@ -1,0 +1,160 @@
+//! Uploads of the log: one object at a time, in order, each repeated until it is stored. Where the log has been purged, a gap is marked.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use kvstore_storage::EngineError;
+
+use super::{
+    backoff::Backoff,
+    context::{Context, report_note},
+    resume::Cursor,
+};
+use crate::{
+    error::ArchiveError,
+    limits::{LOG_OBJECT_BYTES, LOG_OBJECT_BYTES_MIN},
+    log_object,
+    object::{Kind, Object},
+};
+
+/// So much of the time that the archive may be behind is left for the upload itself.
+const UPLOAD_TIME_MAX: Duration = Duration::from_millis(1_500);
+
+struct Follower<'a> {
+    context: &'a Context,
+    store: &'a Arc<str>,
+    cursor: Cursor,
+    /// Whether the last note could not be written.
+    note_failed: bool,
+}
+
+/// Uploads the log. Returns once the server stops and a restore has all.
+pub(super) async fn follow(context: &Context, store: &Arc<str>, cursor: Cursor) {
+    let period = context.options.every - (context.options.every / 4).min(UPLOAD_TIME_MAX);
+    let mut follower = Follower { context, store, cursor, note_failed: false };
+    let (began, mut last_upload, mut backoff) = (Instant::now(), None::<Instant>, Backoff::default());
+    loop {
+        // In this order: what is seen to be archived was written before.
+        let (is_finishing, looked, written_bytes) = (context.finish.is_cancelled(), Instant::now(), context.source.written_bytes());
+        let (end, archived) = (context.source.end().0.number, follower.cursor.0.number);
+        let is_due = {
+            let mut status = context.status.lock();
+            if end <= archived {
+                (status.caught_up, status.archived_bytes) = (Some(looked), written_bytes);
+                if is_finishing && status.base.is_some() {
+                    return;
+                }
+            }
+            // Log without a snapshot restores nothing, and would keep a place from being empty: a small store's snapshot goes first.
+            let last = last_upload.or(status.base.is_none().then_some(began));
+            let has_gathered = written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;
+            is_finishing
+                || has_gathered
+                || status.awaited > archived
+                || backoff.failures() > 0
+                || last.is_none_or(|last| last.elapsed() >= period)
+        };
+        if end > archived && is_due && backoff.is_over(context) {
+            match follower.upload_until(end).await {
+                Ok(()) => {
+                    let mut status = context.status.lock();
+                    (status.caught_up, status.archived_bytes) = (Some(looked), status.archived_bytes.max(written_bytes));
+                    (last_upload, backoff) = (Some(looked), Backoff::default());
+                    continue;
+                }
+                Err(error) => {
+                    if follower.cursor.0.number > archived {
+                        backoff = Backoff::default();
+                    }
+                    let next_try_in_seconds = backoff.fail(context, Duration::ZERO).as_secs();
+                    tracing::error!(%error, next_try_in_seconds, "the log can't be archived; it is held meanwhile");
+                    context.status.lock().log_problem = Some(error.to_string());
+                }
+            }
+        }
+        context.tick().await;
+    }
+}
+
+impl Follower<'_> {
+    async fn upload_until(&mut self, end: u64) -> Result<(), ArchiveError> {
+        while self.cursor.0.number < end {
+            self.upload_next().await?;
+            // Health, snapshots and the stop have their turn, also where the storage never makes this wait.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn upload_next(&mut self) -> Result<(), ArchiveError> {
+        let Context { archive, source, options, .. } = self.context;
+        // Records and their compressed form are in memory together.
+        let bytes_max = LOG_OBJECT_BYTES.min(options.budget.limit() / 8);
+        let mut share = options.budget.reserve(2 * bytes_max);
+        let records = match source.read_after(self.cursor.0, if share.is_some() { bytes_max } else { LOG_OBJECT_BYTES_MIN }) {
+            Ok(records) => records,
+            Err(error @ (EngineError::Purged | EngineError::Damaged(_))) => return self.mark_gap(&error).await,
+            Err(error) => return Err(ArchiveError::local(error)),
+        };
+        let bytes: u64 = records.iter().map(|record| (record.heads.len() + record.values.len()) as u64).sum();
+        let Some((object, mut contents)) = log_object::encode(self.store, self.cursor, records)? else { return Ok(()) };
+        contents.shrink_to_fit();
+        if let Some(share) = &mut share {
+            // One large record is sent with the share that there is.
+            let _ = share.set(share.bytes().min(contents.len() as u64));
+        }
+        archive.put(object.to_string(), contents.into()).await?;
+        self.advance(&object);
+        let mut status = self.context.status.lock();
+        status.archived_bytes = (status.archived_bytes + bytes).min(source.written_bytes());
+        status.log_bytes += bytes;
+        Ok(())
+    }
+
+    /// Goes on at the end of the log, once the archive says so.
+    async fn mark_gap(&mut self, cause: &EngineError) -> Result<(), ArchiveError> {
+        let (source, (before, position)) = (&self.context.source, self.cursor);
+        let (written_bytes, (end, end_position)) = (source.written_bytes(), source.end());
+        source.hold_after(end.number);
+        let is_new = {
+            let mut status = self.context.status.lock();
+            status.set_base(None);
+            !std::mem::replace(&mut status.has_open_gap, true)
+        };
+        if is_new {
+            let damage = matches!(cause, EngineError::Damaged(_)).then(|| cause.to_string());
+            tracing::error!(
+                after_revision = position.revision.0,
+                damage,
+                "the archive has a gap: the log does not reach back to its end. A snapshot follows; moments in between can't be restored"
+            );
+        }
+        let marker = Object::new(self.store, Kind::Gap { before }, end, end_position);
+        self.context.archive.put(marker.to_string(), Bytes::new()).await?;
+        {
+            let mut status = self.context.status.lock();
+            (status.has_open_gap, status.gaps, status.archived_bytes) = (false, status.gaps + 1, written_bytes);
+        }
+        self.advance(&marker);
+        Ok(())
+    }
+
+    fn advance(&mut self, stored: &Object) {
+        let Context { archive, source, status, .. } = self.context;
+        self.cursor = (stored.last, stored.position);
+        let noted = source.note(archive.place(), Some(stored.last));
+        if let Some(error) = noted.as_ref().err().filter(|_| !self.note_failed) {
+            report_note(error);
+        }
+        self.note_failed = noted.is_err();
+        source.hold_after(stored.last.number);
+        let mut status = status.lock();
+        status.archived = Some(stored.last);
+        if status.log_problem.take().is_some() {
+            tracing::info!("the log is archived again");
+        }
+    }
+}

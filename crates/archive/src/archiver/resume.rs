@@ -1,0 +1,83 @@
+//! The beginning of a session: from which record the log goes on. The archive is believed, not the store's note: objects may have been deleted,
+//! another node may have written them, and the data directory may be an older copy.
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use kvstore_storage::{ArchiveSource, EngineError, Position, RecordId};
+
+use super::{backoff::Backoff, context::Context, survey::Survey};
+use crate::{archive::Archive, error::ArchiveError, object::Object, span::time_text};
+
+/// The last archived record, and the position after it.
+pub(super) type Cursor = (RecordId, Position);
+
+/// Lists the archive until that succeeds.
+pub(super) async fn resume(context: &Context, store: &str) -> Cursor {
+    let mut backoff = Backoff::default();
+    loop {
+        match attempt(context, store).await {
+            Ok(cursor) => return cursor,
+            Err(error) => {
+                let next_try_in_seconds = backoff.fail(context, Duration::ZERO).as_secs();
+                tracing::error!(%error, next_try_in_seconds, "the archive can't be opened; the log is held meanwhile");
+                context.status.lock().log_problem = Some(error.to_string());
+                backoff.wait(context).await;
+            }
+        }
+    }
+}
+
+async fn attempt(context: &Context, store: &str) -> Result<Cursor, ArchiveError> {
+    let (archive, source) = (&context.archive, &*context.source);
+    let objects = archive.list().await?;
+    refuse_other_store(archive, &objects, store, &source.origins())?;
+    let survey = Survey::read(archive, objects).await?;
+    let cursor = find_cursor(&survey.objects, store, source)?;
+    source.hold_after(cursor.0.number);
+    let mut status = context.status.lock();
+    (status.archived, status.log_problem) = (Some(cursor.0), None);
+    survey.assess(cursor.0, &mut status);
+    tracing::info!(place = archive.place(), store, record = cursor.0.number, "the archive goes on");
+    Ok(cursor)
+}
+
+/// Refuses a place that has objects, and none of this store or of one that it was made from.
+pub(super) fn refuse_other_store(archive: &Archive, objects: &[Object], store: &str, origins: &[String]) -> Result<(), ArchiveError> {
+    match objects.iter().map(|object| object.written).max() {
+        Some(written) if !objects.iter().any(|object| is_of(object, store, origins)) => {
+            Err(ArchiveError::OtherStore { place: archive.place().to_owned(), written: time_text(written) })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_of(object: &Object, store: &str, origins: &[String]) -> bool {
+    *object.store == *store || origins.iter().any(|origin| *object.store == **origin)
+}
+
+/// The last record that both the archive and the log have. Without one, the end of what this store archived before, so that the gap after it
+/// is marked; without that, the end of the log.
+fn find_cursor(objects: &[Object], store: &str, source: &dyn ArchiveSource) -> Result<Cursor, ArchiveError> {
+    let (end, origins) = (source.end(), source.origins());
+    let mut run_ends: BTreeMap<u64, &Object> = BTreeMap::new();
+    for object in objects.iter().filter(|object| is_of(object, store, &origins)) {
+        let known = run_ends.entry(object.last.run).or_insert(object);
+        if object.last.number > known.last.number {
+            *known = object;
+        }
+    }
+    // Only the ends of objects are gone on from in a cluster, whose records may lack a position.
+    let known = |point: RecordId| objects.iter().filter(|object| object.has(point)).min_by_key(|object| object.last.number);
+    let points: Vec<_> = source.resume_points().into_iter().filter_map(|point| Some((point, known(point)?.position))).collect();
+    let mut cursors: Vec<Cursor> = run_ends.values().map(|object| (object.last, object.position)).chain(points).collect();
+    cursors.sort_by_key(|(record, _)| Reverse(record.number));
+    for cursor in &cursors {
+        match source.read_after(cursor.0, 0) {
+            Ok(_) => return Ok(*cursor),
+            Err(EngineError::Purged | EngineError::Damaged(_)) => {}
+            Err(error) => return Err(ArchiveError::local(error)),
+        }
+    }
+    let before_end = run_ends.values().filter(|object| object.last.number < end.0.number);
+    Ok(before_end.max_by_key(|object| (object.written, object.last.number)).map_or(end, |object| (object.last, object.position)))
+}

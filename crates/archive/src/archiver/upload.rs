@@ -1,0 +1,131 @@
+//! One file of a checkpoint: its hash, and its upload, whole or in parts. What is uploaded is hashed again, and is stored only under its own name.
+
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    path::Path,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{TryStreamExt as _, stream::FuturesUnordered};
+use kvstore_storage::background::Pace;
+use kvstore_types::{backup::BackupFile, limits::BACKUP_PIECE_BYTES};
+use object_store::MultipartUpload;
+use tokio_util::sync::CancellationToken;
+
+use super::{backoff::Backoff, context::Context};
+use crate::{
+    archive::{count, parts},
+    error::ArchiveError,
+    limits::{FILE_ATTEMPTS_MAX, PART_BYTES, PARTS_IN_FLIGHT},
+    snapshot_list::ListedFile,
+};
+
+/// How long the storage is given to forget the parts of an upload that was given up.
+const ABORT_MAX: Duration = Duration::from_millis(500);
+
+/// Blocks.
+pub(super) fn hash_file(dir: &Path, file: &BackupFile, pace: &mut Pace) -> Result<ListedFile, ArchiveError> {
+    let mut reader = FileReader::open(dir, &file.name)?;
+    for offset in (0..file.bytes).step_by(BACKUP_PIECE_BYTES) {
+        let piece = reader.read((file.bytes - offset).min(BACKUP_PIECE_BYTES as u64))?;
+        pace.pass(piece.len() as u64).map_err(ArchiveError::local)?;
+    }
+    Ok(ListedFile { name: file.name.clone(), bytes: file.bytes, blake3: reader.hash() })
+}
+
+/// Uploads a file, in several attempts where the storage fails. It blocks while it reads.
+pub(super) async fn upload_file(
+    context: &Context,
+    dir: &Path,
+    file: &ListedFile,
+    (pace, stop): (&mut Pace, &CancellationToken),
+) -> Result<(), ArchiveError> {
+    let mut backoff = Backoff::default();
+    loop {
+        let mut begun = None;
+        let attempt = async {
+            backoff.wait(context).await;
+            upload(context, FileReader::open(dir, &file.name)?, file, pace, &mut begun).await
+        };
+        let result = stop.run_until_cancelled(attempt).await.unwrap_or_else(|| Err(ArchiveError::local("the upload was cut short")));
+        if let (Err(_), Some(mut begun)) = (&result, begun) {
+            // A rule of the bucket has to remove what stays.
+            let _ = tokio::time::timeout(ABORT_MAX, begun.abort()).await;
+        }
+        match result {
+            Err(error @ ArchiveError::Storage(_)) if backoff.failures() + 1 < FILE_ATTEMPTS_MAX => {
+                context.status.lock().snapshot_problem = Some(error.to_string());
+                backoff.fail(context, Duration::ZERO);
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn upload(
+    context: &Context,
+    mut reader: FileReader<'_>,
+    file: &ListedFile,
+    pace: &mut Pace,
+    begun: &mut Option<Box<dyn MultipartUpload>>,
+) -> Result<(), ArchiveError> {
+    if file.bytes <= PART_BYTES {
+        pace.wait(file.bytes).await.map_err(ArchiveError::local)?;
+        let contents = reader.read(file.bytes)?;
+        reader.confirm(file)?;
+        return context.archive.put(file.path(), contents).await;
+    }
+    let upload = begun.insert(context.archive.begin_parts(file.path()).await?);
+    let mut in_flight = FuturesUnordered::new();
+    for range in parts(file.bytes) {
+        // The parts before go on while this one waits for its turn.
+        let mut turn = std::pin::pin!(pace.wait(range.end - range.start));
+        loop {
+            tokio::select! {
+                sent = in_flight.try_next(), if !in_flight.is_empty() => drop(sent?),
+                waited = &mut turn, if in_flight.len() < PARTS_IN_FLIGHT => break waited.map_err(ArchiveError::local)?,
+            }
+        }
+        count("put");
+        in_flight.push(upload.put_part(reader.read(range.end - range.start)?.into()));
+    }
+    in_flight.try_collect::<()>().await?;
+    reader.confirm(file)?;
+    count("put");
+    upload.complete().await?;
+    Ok(())
+}
+
+/// Reads a file from its beginning, and hashes what it reads.
+struct FileReader<'a> {
+    name: &'a str,
+    file: File,
+    hasher: blake3::Hasher,
+}
+
+impl<'a> FileReader<'a> {
+    fn open(dir: &Path, name: &'a str) -> Result<Self, ArchiveError> {
+        Ok(Self { name, file: File::open(dir.join(name)).map_err(|error| unreadable(name, &error))?, hasher: blake3::Hasher::new() })
+    }
+
+    fn read(&mut self, bytes: u64) -> Result<Bytes, ArchiveError> {
+        let mut piece = vec![0; usize::try_from(bytes).map_err(ArchiveError::local)?];
+        self.file.read_exact(&mut piece).map_err(|error| unreadable(self.name, &error))?;
+        self.hasher.update(&piece);
+        Ok(piece.into())
+    }
+
+    fn hash(&self) -> String {
+        self.hasher.finalize().to_hex().to_string()
+    }
+
+    fn confirm(&self, file: &ListedFile) -> Result<(), ArchiveError> {
+        if self.hash() == file.blake3 { Ok(()) } else { Err(unreadable(self.name, &io::Error::other("two reads of it differ"))) }
+    }
+}
+
+fn unreadable(name: &str, error: &io::Error) -> ArchiveError {
+    ArchiveError::Local(format!("the table {name} can't be read: {error}. Look at the disk of the data (dmesg)"))
+}

@@ -1,0 +1,67 @@
+//! `ArchiveError`: why an archive can't be written, read or restored.
+
+use std::io;
+
+/// Each text says what happened, and what to do where something can be done.
+#[derive(Debug, thiserror::Error)]
+pub enum ArchiveError {
+    /// A request failed.
+    #[error("{}", sentence(.0))]
+    Storage(object_store::Error),
+    /// The place is in use by a store that this one was not made from.
+    #[error(
+        "{place} holds another store, last written at {written}; restore it (`kvstore restore {place} --data-dir DIR`), or name a place of its own"
+    )]
+    OtherStore { place: String, written: String },
+    #[error("{0} holds no archive")]
+    Empty(String),
+    /// An object has a form that this version does not know.
+    #[error("{0} was written by a newer version, or is no part of an archive; use a newer kvstore, or move it away")]
+    Newer(String),
+    #[error("{0} is missing")]
+    Missing(String),
+    #[error("{object} is damaged: {reason}")]
+    Damaged { object: String, reason: String },
+    /// What was asked for is not in the archive, or is ambiguous.
+    #[error("{0}")]
+    Refused(String),
+    /// What was asked for should be in the archive, and can't be restored.
+    #[error("{0}")]
+    Incomplete(String),
+    /// The data directory or the store itself failed.
+    #[error("{0}")]
+    Local(String),
+}
+
+impl ArchiveError {
+    pub(crate) fn damaged(object: &impl ToString, reason: &impl ToString) -> Self {
+        Self::Damaged { object: object.to_string(), reason: reason.to_string() }
+    }
+
+    pub(crate) fn local(error: impl ToString) -> Self {
+        Self::Local(error.to_string())
+    }
+
+    pub(crate) fn unwritable(error: io::Error) -> Self {
+        Self::Local(format!("the data directory can't be written: {error}; what was written so far has been removed"))
+    }
+
+    /// Whether one object is at fault, so that others may do.
+    pub(crate) const fn is_of_one_object(&self) -> bool {
+        matches!(self, Self::Missing(_) | Self::Damaged { .. })
+    }
+}
+
+impl From<object_store::Error> for ArchiveError {
+    fn from(error: object_store::Error) -> Self {
+        Self::Storage(error)
+    }
+}
+
+/// The error without the words that the library puts before it.
+fn sentence(error: &object_store::Error) -> String {
+    match error {
+        object_store::Error::Generic { source, .. } => source.to_string(),
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,183 @@
+//! `Object`: a log object, a snapshot's list or a gap's marker, as a listing shows it. Names have all that a plan needs, so none is downloaded
+//! for one.
+//!
+//! ```text
+//! log/<first record>-<last record>-<run>-<run of the record before>-<last revision>-<last time>-<first revision>-<earliest time>
+//! gaps/<first record>-<last record>-<run>-<run of the record before>-<last revision>-<last time>
+//! snapshots/<record>-<run>-<revision>-<time>-<time when it was taken>
+//! ```
+//!
+//! The first number has 20 digits, runs have 16 hex digits, and times are microseconds since 1970. No I/O.
+
+use std::{fmt, sync::Arc};
+
+use kvstore_storage::{Position, RecordId};
+use kvstore_types::{Revision, Timestamp};
+
+pub(crate) const FOLDERS: [&str; 3] = [GAPS, LOG, SNAPSHOTS];
+const GAPS: &str = "gaps";
+const LOG: &str = "log";
+const SNAPSHOTS: &str = "snapshots";
+const FIRST_DIGITS: usize = 20;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Object {
+    pub(crate) store: Arc<str>,
+    pub(crate) kind: Kind,
+    /// Its last record, and the position after that.
+    pub(crate) last: RecordId,
+    pub(crate) position: Position,
+    /// When it was stored, by the clock of the storage. No part of the name.
+    pub(crate) written: Timestamp,
+    /// Its size. No part of the name.
+    pub(crate) bytes: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// The records after `before`. `lowest` has their first revision and their earliest time: store time can go back.
+    Log {
+        before: RecordId,
+        lowest: Position,
+    },
+    /// The records after `before` were given up.
+    Gap {
+        before: RecordId,
+    },
+    Snapshot {
+        taken: Timestamp,
+    },
+}
+
+/// What a path in a store's folder is.
+pub(crate) enum Parsed {
+    Object(Object),
+    /// It begins like an object's name. To pass over it could hide the newest writes.
+    Unknown,
+    Foreign,
+}
+
+impl Object {
+    pub(crate) fn new(store: &Arc<str>, kind: Kind, last: RecordId, position: Position) -> Self {
+        Self { store: Arc::clone(store), kind, last, position, written: Timestamp::ZERO, bytes: 0 }
+    }
+
+    /// Reads a path below the folder of a store.
+    pub(crate) fn parse(store: &Arc<str>, path: &str) -> Parsed {
+        let Some((folder, name)) = path.split_once('/') else { return Parsed::Foreign };
+        match fields(store, folder, name) {
+            Some(object) if object.to_string() == format!("{store}/{path}") && object.is_sound() => Parsed::Object(object),
+            _ if name.bytes().take_while(u8::is_ascii_digit).count() == FIRST_DIGITS => Parsed::Unknown,
+            _ => Parsed::Foreign,
+        }
+    }
+
+    fn is_sound(&self) -> bool {
+        self.last.number < u64::MAX && self.before().is_none_or(|before| before.number < self.last.number)
+    }
+
+    /// The record that it goes on from.
+    pub(crate) const fn before(&self) -> Option<RecordId> {
+        match self.kind {
+            Kind::Log { before, .. } | Kind::Gap { before } => Some(before),
+            Kind::Snapshot { .. } => None,
+        }
+    }
+
+    /// The number of the record after which it has all up to its last one. That is its last one, unless it is log.
+    pub(crate) const fn after(&self) -> u64 {
+        match self.kind {
+            Kind::Log { before, .. } => before.number,
+            Kind::Gap { .. } | Kind::Snapshot { .. } => self.last.number,
+        }
+    }
+
+    /// The number of the first record that it names in its run.
+    pub(crate) const fn first(&self) -> u64 {
+        if self.is_log() { self.after() + 1 } else { self.last.number }
+    }
+
+    /// Whether it shows that the archive has come up to this record.
+    pub(crate) const fn has(&self, record: RecordId) -> bool {
+        self.last.run == record.run && self.first() <= record.number && record.number <= self.last.number
+    }
+
+    pub(crate) const fn is_log(&self) -> bool {
+        matches!(self.kind, Kind::Log { .. })
+    }
+
+    pub(crate) const fn is_snapshot(&self) -> bool {
+        matches!(self.kind, Kind::Snapshot { .. })
+    }
+
+    /// When it was taken, if it is a snapshot.
+    pub(crate) const fn taken(&self) -> Option<Timestamp> {
+        if let Kind::Snapshot { taken } = self.kind { Some(taken) } else { None }
+    }
+}
+
+/// Its path in the place.
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (store, RecordId { number, run }) = (&self.store, self.last);
+        let micros = |time: Timestamp| time.as_micros().cast_unsigned();
+        let text = |position: Position| format!("{}-{}", position.revision.0, micros(position.stamp));
+        let range = |before: RecordId| format!("{:020}-{number}-{run:016x}-{:016x}-{}", before.number + 1, before.run, text(self.position));
+        match self.kind {
+            Kind::Log { before, lowest } => write!(f, "{store}/{LOG}/{}-{}", range(before), text(lowest)),
+            Kind::Gap { before } => write!(f, "{store}/{GAPS}/{}", range(before)),
+            Kind::Snapshot { taken } => write!(f, "{store}/{SNAPSHOTS}/{number:020}-{run:016x}-{}-{}", text(self.position), micros(taken)),
+        }
+    }
+}
+
+fn fields(store: &Arc<str>, folder: &str, name: &str) -> Option<Object> {
+    let id = |number: &str, run: &str| Some(RecordId { number: number.parse().ok()?, run: u64::from_str_radix(run, 16).ok()? });
+    let before = |first: &str, run: &str| id(first, run).and_then(|id| Some(RecordId { number: id.number.checked_sub(1)?, ..id }));
+    let time = |micros: &str| Some(Timestamp::from_micros(micros.parse::<u64>().ok()?.cast_signed()));
+    let position = |revision: &str, stamp: &str| Some(Position { revision: Revision(revision.parse().ok()?), stamp: time(stamp)? });
+    let (kind, last, position) = match (folder, &name.split('-').collect::<Vec<_>>()[..]) {
+        (LOG, [first, last, run, run_before, revision, stamp, lowest, earliest]) => (
+            Kind::Log { before: before(first, run_before)?, lowest: position(lowest, earliest)? },
+            id(last, run)?,
+            position(revision, stamp)?,
+        ),
+        (GAPS, [first, last, run, run_before, revision, stamp]) => {
+            (Kind::Gap { before: before(first, run_before)? }, id(last, run)?, position(revision, stamp)?)
+        }
+        (SNAPSHOTS, [last, run, revision, stamp, taken]) => {
+            (Kind::Snapshot { taken: time(taken)? }, id(last, run)?, position(revision, stamp)?)
+        }
+        _ => return None,
+    };
+    Some(Object::new(store, kind, last, position))
+}
+
+/// Whether a folder at the top of a place is that of a store: 32 hex digits, or `cluster-` and 8.
+pub(crate) fn is_store(name: &str) -> bool {
+    let (digits, length) = name.strip_prefix("cluster-").map_or((name, 32), |digits| (digits, 8));
+    digits.len() == length && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_read_as_it_was_written_and_nothing_like_it_is_passed_over() {
+        let store: Arc<str> = "cluster-0000001f".into();
+        let position = Position { revision: Revision(u64::MAX), stamp: Timestamp::from_micros(-1) };
+        let (before, last) = (RecordId { number: 0, run: 0 }, RecordId { number: 7, run: u64::MAX });
+        for kind in [Kind::Log { before, lowest: position }, Kind::Gap { before }, Kind::Snapshot { taken: Timestamp::from_micros(5) }] {
+            let object = Object::new(&store, kind, last, position);
+            let path = object.to_string().split_off(store.len() + 1);
+            assert!(matches!(Object::parse(&store, &path), Parsed::Object(read) if read == object), "{path}");
+            for other in [format!("{path}-1"), format!("{path} (copy)"), path.replace("-ffff", "-FFFF"), format!("new{path}")] {
+                assert!(matches!(Object::parse(&store, &other), Parsed::Unknown), "{other}");
+            }
+        }
+        for path in ["README", "log/Thumbs.db", "log/123"] {
+            assert!(matches!(Object::parse(&store, path), Parsed::Foreign), "{path}");
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Restore: the files of a snapshot and the log after it, handed to a sink. Where an object is missing or damaged, it plans again without
+//! that one, and never for an earlier record than was asked for.
+
+use std::{
+    collections::HashSet,
+    fs::File,
+    io::Write as _,
+    path::Path,
+    pin::{Pin, pin},
+};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _};
+use kvstore_storage::{Position, RecordId, RestoreSink};
+use kvstore_types::Timestamp;
+
+use crate::{
+    archive::{Archive, parts},
+    error::ArchiveError,
+    history::{History, HistoryId, histories},
+    limits::RESTORE_ATTEMPTS_MAX,
+    object::{Kind, Object},
+    selection::{Moment, Obstacle, Positions, Route, Target, Wanted, route, select},
+    snapshot_list::ListedFile,
+    span::{spans, time_text},
+};
+
+/// What a sink was given.
+#[derive(Debug)]
+pub struct Restored<S> {
+    pub sink: S,
+    /// The store that wrote the last record.
+    pub store: String,
+    pub history: HistoryId,
+    pub record: RecordId,
+    pub position: Position,
+    pub files: usize,
+    /// Records after the snapshot.
+    pub records: u64,
+    /// Bytes that were downloaded for it.
+    pub bytes: u64,
+    /// What was missing or damaged, and could be done without.
+    pub faults: Vec<String>,
+}
+
+/// Bytes of a restore. A new plan begins at 0.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RestoreProgress {
+    pub bytes: u64,
+    pub bytes_expected: u64,
+}
+
+/// An error, and the object that a new plan has to do without.
+type Failure = (ArchiveError, Object);
+
+/// Restores what is wanted into a sink, which is opened once there is a plan. `now` is the time of this machine. It blocks while it writes.
+///
+/// # Errors
+/// See [`ArchiveError`]. An error of `open` is passed on.
+pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
+    archive: &Archive,
+    (wanted, now): (Wanted, Timestamp),
+    mut open: impl FnMut() -> Result<S, E>,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<Restored<S>, E> {
+    let (mut avoided, mut faults, mut sink) = (HashSet::new(), Vec::new(), None);
+    let (mut is_confirmed, mut first_target) = (false, None);
+    let mut advice = String::new();
+    for _ in 0..RESTORE_ATTEMPTS_MAX {
+        let objects = archive.list().await?;
+        let histories = histories(&objects);
+        let target = match find(archive, &histories, wanted, now).await {
+            // A listing is not of one moment: a server may have added or deleted objects meanwhile.
+            Err(ArchiveError::Incomplete(_) | ArchiveError::Missing(_)) if !std::mem::replace(&mut is_confirmed, true) => continue,
+            found => found?,
+        };
+        let is_as_far = target.history.contains(*first_target.get_or_insert(target.record));
+        let Some(route) = route(&target, &avoided).filter(|_| is_as_far) else { break };
+        let mut opened = sink.take().map_or_else(&mut open, Ok)?;
+        match download(archive, &route, &faults, &mut opened, progress).await.map_err(|failure| *failure) {
+            Ok((files, bytes)) => {
+                let Target { history, object, record, position } = target;
+                let (store, records) = (object.store.to_string(), record.number - route.snapshot.last.number);
+                let faults = texts(&faults);
+                return Ok(Restored { sink: opened, store, history: history.id(), record, position, files, records, bytes, faults });
+            }
+            Err((error, object)) if error.is_of_one_object() => {
+                if let Kind::Log { lowest, .. } = object.kind {
+                    advice = format!(" `--at {}` restores what came before.", lowest.revision.0.saturating_sub(1));
+                }
+                avoided.insert(object.to_string());
+                faults.push(error);
+                sink = Some(opened);
+            }
+            Err((error, _)) => return Err(error.into()),
+        }
+    }
+    let faults = texts(&faults);
+    let (place, faults) = (archive.place(), if faults.is_empty() { "its objects do not fit together".into() } else { faults.join("; ") });
+    Err(ArchiveError::Incomplete(format!("{place} can't be restored: {faults}.{advice} `kvstore check {place}` finds all damage")).into())
+}
+
+fn texts(faults: &[ArchiveError]) -> Vec<String> {
+    let mut texts: Vec<_> = faults.iter().map(ToString::to_string).collect();
+    texts.dedup();
+    texts
+}
+
+async fn find<'a>(archive: &Archive, histories: &'a [History<'a>], wanted: Wanted, now: Timestamp) -> Result<Target<'a>, ArchiveError> {
+    if histories.is_empty() {
+        return Err(ArchiveError::Empty(archive.place().to_owned()));
+    }
+    // Store time may be ahead of this machine.
+    if let Some(Moment::Time(time)) = wanted.at
+        && histories.iter().all(|history| time > history.time.max(now))
+    {
+        let (time, now) = (time_text(time), time_text(now));
+        return Err(ArchiveError::Refused(format!("{time} is in the future: it is {now} now. Without --at the newest state is restored")));
+    }
+    let mut positions = Positions::new();
+    loop {
+        match select(histories, wanted, &positions) {
+            Ok(target) => return Ok(target),
+            Err(Obstacle::Unread(object)) => {
+                let records = archive.read_log(object).await?;
+                positions.insert(object.to_string(), records.iter().filter_map(|record| record.position).collect());
+            }
+            Err(obstacle) => return Err(refusal(archive.place(), histories, wanted, &obstacle)),
+        }
+    }
+}
+
+fn refusal(place: &str, histories: &[History<'_>], wanted: Wanted, obstacle: &Obstacle<'_>) -> ArchiveError {
+    let at = wanted.at.map_or("its end".into(), |at| at.to_string());
+    let choose = "choose one with --history";
+    let what = match obstacle {
+        Obstacle::Unread(object) => format!("{object} was not read"),
+        Obstacle::UnknownHistory => format!("{place} has no such history; one gets a new name at each start of its server"),
+        Obstacle::SideBySide(one, other) => {
+            format!("{place} has the histories {one} and {other}, and either may be the newer one; {choose}")
+        }
+        Obstacle::BetweenBranches(newer, older) => {
+            format!("{at} lies between two branches: history {newer} is the newer one, and {older} has other writes up to then; {choose}")
+        }
+        Obstacle::BeforeFirstSnapshot => format!("{at} is before the first snapshot in {place}"),
+        Obstacle::AfterLastRevision => format!("{at} is after the last one in {place}"),
+        Obstacle::InGap => {
+            format!("{place} has a gap before {at}: its server gave up log that it could not upload; choose a moment with --at")
+        }
+        Obstacle::Lost(first, last) => {
+            format!("records {first} to {last} are missing from the log in {place}, before {at}; choose a moment with --at")
+        }
+        Obstacle::NoSnapshot => format!("no snapshot leads to the newest log in {place}: it was never finished, or was deleted"),
+    };
+    let spans: Vec<_> = histories.iter().flat_map(spans).map(|span| span.to_string()).collect();
+    let text = format!("{what}. Restorable: {}", if spans.is_empty() { "nothing".into() } else { spans.join("; ") });
+    match obstacle {
+        Obstacle::Lost(..) | Obstacle::NoSnapshot => ArchiveError::Incomplete(text),
+        Obstacle::InGap if wanted.at.is_none() => ArchiveError::Incomplete(text),
+        _ => ArchiveError::Refused(text),
+    }
+}
+
+/// Gives the number of files, and of bytes. `faults`: what earlier attempts have met.
+async fn download(
+    archive: &Archive,
+    Route { snapshot, log }: &Route<'_>,
+    faults: &[ArchiveError],
+    sink: &mut impl RestoreSink,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<(usize, u64), Box<Failure>> {
+    let failed = |error, object: &Object| Box::new((error, object.clone()));
+    let files = async {
+        let (list, stored) = (archive.read_list(snapshot).await?, archive.list_files().await?);
+        list.files.iter().try_for_each(|file| stored.verify(file))?;
+        // Snapshots share files: a damaged one is not waited for again.
+        let known = faults.iter().find_map(|fault| match fault {
+            ArchiveError::Damaged { object, reason } if list.files.iter().any(|file| file.label() == *object) => Some((object, reason)),
+            _ => None,
+        });
+        known.map_or(Ok(list.files), |(object, reason)| Err(ArchiveError::damaged(object, reason)))
+    };
+    let files = files.await.map_err(|error| failed(error, snapshot))?;
+    let bytes_expected = files.iter().map(|file| file.bytes).chain(log.iter().map(|(object, _)| object.bytes)).sum();
+    let mut bytes = 0;
+    let mut advance = |more: u64| {
+        bytes += more;
+        progress(RestoreProgress { bytes, bytes_expected });
+    };
+    let dir = sink.begin().map_err(|error| failed(ArchiveError::unwritable(error), snapshot))?;
+    let mut downloads = pin!(archive.read_files(files.clone()));
+    for file in &files {
+        write_file(&dir, file, downloads.as_mut(), &mut advance).await.map_err(|error| failed(error, snapshot))?;
+    }
+    let (mut reached, mut downloads) =
+        (snapshot.last.number, pin!(archive.read_logs(log.iter().map(|(object, _)| (*object).clone()).collect())));
+    for (object, last) in log {
+        let records = downloads.next().await.transpose().map_err(|error| failed(error, object))?.unwrap_or_default();
+        let mut new = records.iter().filter(|record| (reached + 1..=*last).contains(&record.id.number));
+        new.try_for_each(|record| sink.append(record)).map_err(|error| failed(ArchiveError::unwritable(error), object))?;
+        reached = *last;
+        advance(object.bytes);
+    }
+    Ok((files.len(), bytes_expected))
+}
+
+async fn write_file(
+    dir: &Path,
+    file: &ListedFile,
+    downloads: Pin<&mut impl Stream<Item = Result<Bytes, ArchiveError>>>,
+    advance: &mut impl FnMut(u64),
+) -> Result<(), ArchiveError> {
+    let mut out = File::create_new(dir.join(&file.name)).map_err(ArchiveError::unwritable)?;
+    let mut write = |part: &[u8]| {
+        advance(part.len() as u64);
+        out.write_all(part).map_err(ArchiveError::unwritable)
+    };
+    receive(file, downloads, &mut write).await?;
+    out.sync_all().map_err(ArchiveError::unwritable)
+}
+
+/// Takes all parts of the next file off a stream of downloads, also after an error, and compares its BLAKE3.
+pub(crate) async fn receive(
+    file: &ListedFile,
+    mut downloads: Pin<&mut impl Stream<Item = Result<Bytes, ArchiveError>>>,
+    take: &mut impl FnMut(&[u8]) -> Result<(), ArchiveError>,
+) -> Result<(), ArchiveError> {
+    let (mut hasher, mut fault) = (blake3::Hasher::new(), None);
+    for _ in parts(file.bytes) {
+        match downloads.next().await.transpose().map(Option::unwrap_or_default) {
+            Ok(part) => {
+                hasher.update(&part);
+                take(&part)?;
+            }
+            Err(error) if error.is_of_one_object() => fault = Some(error),
+            Err(error) => return Err(error),
+        }
+    }
+    let is_sound = hasher.finalize().to_hex().as_str() == file.blake3;
+    fault.or_else(|| (!is_sound).then(|| ArchiveError::damaged(&file.label(), &"its contents do not have that BLAKE3"))).map_or(Ok(()), Err)
+}

@@ -1,0 +1,134 @@
+//! `Simulation`: the names that servers leave in an archive, one after the other, and the true line of their records.
+
+use std::{collections::HashMap, sync::Arc};
+
+use kvstore_storage::{Position, RecordId};
+use kvstore_types::Timestamp;
+use proptest::prelude::*;
+
+use crate::{
+    object::{Kind, Object},
+    selection::Positions,
+};
+
+/// In microseconds.
+pub(super) const HOUR: i64 = 3_600_000_000;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Step {
+    /// So many records, in one object.
+    Write(u64),
+    /// The same, after an upload of the first of them whose answer was lost.
+    WriteTwice(u64),
+    Snapshot,
+    Restart,
+    /// Hours.
+    Wait(i64),
+    /// Records that are given up, over a restart; then a snapshot.
+    Gap,
+    /// A restore to so many records before the end, or a disk that went back; then a write.
+    Branch(usize),
+}
+
+pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let step = prop_oneof![
+        5 => (1..4_u64).prop_map(Step::Write),
+        1 => (2..4_u64).prop_map(Step::WriteTwice),
+        3 => Just(Step::Snapshot),
+        2 => Just(Step::Restart),
+        4 => (1..100_i64).prop_map(Step::Wait),
+        1 => Just(Step::Gap),
+        1 => (0..8_usize).prop_map(Step::Branch),
+    ];
+    prop::collection::vec(step, 0..30)
+}
+
+pub(super) struct Simulation {
+    pub(super) objects: Vec<Object>,
+    pub(super) positions: Positions,
+    pub(super) store: Arc<str>,
+    pub(super) now: Timestamp,
+    pub(super) archived: RecordId,
+    /// When each record was written.
+    pub(super) served: Vec<(Timestamp, RecordId)>,
+    /// By number and run: the record before, and the position.
+    records: HashMap<(u64, u64), (Option<RecordId>, Position)>,
+    run: u64,
+}
+
+impl Simulation {
+    /// It begins with the snapshot of an empty store, and ends with a write and a snapshot, as before retention.
+    pub(super) fn run(steps: &[Step]) -> Self {
+        let now = Timestamp::from_micros(1_000 * HOUR);
+        let records = HashMap::from([((0, 0), (None, Position { stamp: now, ..Position::default() }))]);
+        let (objects, positions, archived, served) = Default::default();
+        let mut simulation = Self { objects, positions, store: "store".into(), now, archived, served, records, run: 1 };
+        [Step::Snapshot].iter().chain(steps).chain(&[Step::Write(1), Step::Snapshot]).for_each(|step| simulation.take(*step));
+        simulation
+    }
+
+    /// A record, and all before it.
+    pub(super) fn ancestry(&self, record: RecordId) -> impl Iterator<Item = RecordId> {
+        std::iter::successors(Some(record), |record| self.records[&(record.number, record.run)].0)
+    }
+
+    pub(super) fn position(&self, record: RecordId) -> Position {
+        self.records[&(record.number, record.run)].1
+    }
+
+    fn take(&mut self, step: Step) {
+        let before = self.archived;
+        match step {
+            Step::Write(count) | Step::WriteTwice(count) => {
+                let records = self.write(before, count);
+                if matches!(step, Step::WriteTwice(_)) {
+                    self.upload(before, &records[..1]);
+                }
+                self.upload(before, &records);
+            }
+            Step::Snapshot => self.put(Kind::Snapshot { taken: self.now }, before),
+            Step::Restart => self.run += 1,
+            Step::Wait(hours) => self.now = Timestamp::from_micros(self.now.as_micros() + hours * HOUR),
+            Step::Gap => {
+                let lost = self.write(before, 2)[1];
+                self.run += 1;
+                let end = self.write(lost, 1)[0];
+                self.put(Kind::Gap { before }, end);
+                self.take(Step::Snapshot);
+            }
+            Step::Branch(back) => {
+                let is_archived = |record: &RecordId| self.objects.iter().any(|object| object.has(*record));
+                self.archived = self.ancestry(before).filter(is_archived).take(back + 1).last().unwrap_or(before);
+                self.run += 1;
+                if back % 2 == 0 {
+                    self.store = format!("restored-{}", self.run).into();
+                }
+                self.take(Step::Write(1));
+            }
+        }
+    }
+
+    fn write(&mut self, mut before: RecordId, count: u64) -> Vec<RecordId> {
+        let mut write = || {
+            self.now = self.now.plus_seconds(1);
+            let record = RecordId { number: before.number + 1, run: self.run };
+            let position = Position { revision: self.position(before).revision.next(), stamp: self.now };
+            self.records.insert((record.number, record.run), (Some(std::mem::replace(&mut before, record)), position));
+            self.served.push((self.now, record));
+            record
+        };
+        (0..count).map(|_| write()).collect()
+    }
+
+    fn upload(&mut self, before: RecordId, records: &[RecordId]) {
+        let positions: Vec<_> = records.iter().map(|record| self.position(*record)).collect();
+        self.put(Kind::Log { before, lowest: positions[0] }, records[records.len() - 1]);
+        self.positions.insert(self.objects[self.objects.len() - 1].to_string(), positions);
+    }
+
+    fn put(&mut self, kind: Kind, last: RecordId) {
+        self.now = self.now.plus_seconds(1);
+        self.objects.push(Object { written: self.now, ..Object::new(&self.store, kind, last, self.position(last)) });
+        self.archived = last;
+    }
+}

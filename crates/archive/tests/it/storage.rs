@@ -1,0 +1,202 @@
+//! `Storage`: object storage in memory that fails, stalls and counts as a test says, and dates its objects by the test's clock.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use async_trait::async_trait;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream, stream::BoxStream};
+use kvstore_storage::{Clock as _, ManualClock};
+use object_store::{
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, UploadPart, memory::InMemory, path::Path,
+};
+use parking_lot::Mutex;
+
+/// What becomes of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Served,
+    Refused,
+    /// It takes effect, and its sender gets an error.
+    AnswerLost,
+    /// It waits until it gets another fate.
+    Stalled,
+}
+
+type Policy = Box<dyn FnMut(&str, &str) -> Fate + Send>;
+
+#[derive(Clone)]
+pub(crate) struct Storage(Arc<Shared>);
+
+struct Shared {
+    objects: InMemory,
+    clock: Arc<ManualClock>,
+    dates: Mutex<BTreeMap<Path, u64>>,
+    policy: Mutex<Policy>,
+    /// Each as its operation and its path.
+    requests: Mutex<Vec<(&'static str, String)>>,
+    /// The storage as it was after each change, once that is asked for.
+    states: Mutex<Option<Vec<Storage>>>,
+}
+
+impl Storage {
+    pub(crate) fn new(clock: &Arc<ManualClock>) -> Self {
+        Self::of(InMemory::new(), BTreeMap::new(), clock)
+    }
+
+    fn of(objects: InMemory, dates: BTreeMap<Path, u64>, clock: &Arc<ManualClock>) -> Self {
+        let (policy, clock) = (Mutex::new(Box::new(|_: &str, _: &str| Fate::Served) as Policy), Arc::clone(clock));
+        Self(Arc::new(Shared { objects, clock, dates: Mutex::new(dates), policy, requests: Mutex::default(), states: Mutex::default() }))
+    }
+
+    /// Decides from now on by the operation (`put`, `part`, `get`, `list`, `delete`) and the path.
+    pub(crate) fn decide(&self, policy: impl FnMut(&str, &str) -> Fate + Send + 'static) {
+        *self.0.policy.lock() = Box::new(policy);
+    }
+
+    pub(crate) fn set(&self, fate: Fate) {
+        self.decide(move |_, _| fate);
+    }
+
+    /// The requests since the last call.
+    pub(crate) fn take_requests(&self) -> Vec<(&'static str, String)> {
+        std::mem::take(&mut self.0.requests.lock())
+    }
+
+    /// The states since the last call; the first call begins to keep them.
+    pub(crate) fn take_states(&self) -> Vec<Self> {
+        self.0.states.lock().replace(Vec::new()).unwrap_or_default()
+    }
+
+    /// The paths that contain a text, in their order.
+    pub(crate) fn paths(&self, part: &str) -> Vec<String> {
+        self.0.dates.lock().keys().map(ToString::to_string).filter(|path| path.contains(part)).collect()
+    }
+
+    /// Deletes an object without a request.
+    pub(crate) async fn lose(&self, path: &str) {
+        self.0.dates.lock().remove(&path.into());
+        self.0.objects.delete(&path.into()).await.expect("deleted");
+    }
+
+    async fn request<T>(&self, operation: &'static str, path: &Path, serve: impl Future<Output = Result<T>>) -> Result<T> {
+        self.0.requests.lock().push((operation, path.to_string()));
+        let refusal = || Error::Generic { store: "test", source: "the storage refuses".into() };
+        loop {
+            let fate = (self.0.policy.lock())(operation, path.as_ref());
+            match fate {
+                Fate::Served => return serve.await,
+                Fate::Refused => return Err(refusal()),
+                Fate::AnswerLost => return serve.await.and(Err(refusal())),
+                Fate::Stalled => kvstore_testkit::pause().await,
+            }
+        }
+    }
+
+    async fn store(&self, path: &Path, payload: PutPayload) -> Result<PutResult> {
+        let stored = self.0.objects.put(path, payload).await?;
+        let mut dates = self.0.dates.lock();
+        // The clock stands, and objects still have an order.
+        let now = self.0.clock.now().as_micros().cast_unsigned();
+        let date = dates.values().filter(|date| (now..now + 1_000_000).contains(date)).max().map_or(now, |last| last + 1);
+        dates.insert(path.clone(), date);
+        if let Some(states) = &mut *self.0.states.lock() {
+            states.push(Self::of(self.0.objects.fork(), dates.clone(), &self.0.clock));
+        }
+        Ok(stored)
+    }
+
+    async fn listing(&self, prefix: Option<Path>) -> Result<Vec<ObjectMeta>> {
+        let listed: Vec<_> = self.0.objects.list(prefix.as_ref()).try_collect().await?;
+        let dates = self.0.dates.lock();
+        let dated = |meta: ObjectMeta| {
+            Some(ObjectMeta { last_modified: (UNIX_EPOCH + Duration::from_micros(*dates.get(&meta.location)?)).into(), ..meta })
+        };
+        Ok(listed.into_iter().filter_map(dated).collect())
+    }
+}
+
+#[async_trait]
+impl ObjectStore for Storage {
+    async fn put_opts(&self, path: &Path, payload: PutPayload, _: PutOptions) -> Result<PutResult> {
+        self.request("put", path, self.store(path, payload)).await
+    }
+
+    async fn put_multipart_opts(&self, path: &Path, _: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
+        self.request("part", path, async { Ok(()) }).await?;
+        Ok(Box::new(Parts { storage: self.clone(), path: path.clone(), parts: Vec::new() }))
+    }
+
+    async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
+        self.request("get", path, self.0.objects.get_opts(path, options)).await
+    }
+
+    fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+        let storage = self.clone();
+        let delete = move |path: Path| {
+            let storage = storage.clone();
+            async move {
+                let lose = async {
+                    storage.lose(path.as_ref()).await;
+                    Ok(path.clone())
+                };
+                storage.request("delete", &path, lose).await
+            }
+        };
+        paths.and_then(delete).boxed()
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        let (storage, prefix) = (self.clone(), prefix.cloned());
+        let listed = async move { storage.request("list", &prefix.clone().unwrap_or_default(), storage.listing(prefix)).await };
+        stream::once(listed).map_ok(|listed| stream::iter(listed).map(Ok)).try_flatten().boxed()
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        self.request("list", &Path::default(), self.0.objects.list_with_delimiter(prefix)).await
+    }
+
+    async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {
+        Err(Error::NotSupported { source: "an archive copies nothing".into() })
+    }
+}
+
+#[derive(Debug)]
+struct Parts {
+    storage: Storage,
+    path: Path,
+    parts: Vec<PutPayload>,
+}
+
+#[async_trait]
+impl MultipartUpload for Parts {
+    fn put_part(&mut self, part: PutPayload) -> UploadPart {
+        self.parts.push(part);
+        let (storage, path) = (self.storage.clone(), self.path.clone());
+        Box::pin(async move { storage.request("part", &path, async { Ok(()) }).await })
+    }
+
+    async fn complete(&mut self) -> Result<PutResult> {
+        self.storage.put(&self.path, self.parts.drain(..).flatten().collect()).await
+    }
+
+    async fn abort(&mut self) -> Result<()> {
+        Ok(())
+    }
+}
+
+impl fmt::Display for Storage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the test's storage")
+    }
+}
+
+impl fmt::Debug for Storage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}

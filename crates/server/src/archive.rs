@@ -1,0 +1,56 @@
+//! Wiring of the continuous archive: a place as an `Archive`, and the archiver of a server.
+
+use std::{fs, path::Path, sync::Arc};
+
+use kvstore_archive::{Archive, Archiver, ArchiverOptions};
+use kvstore_objects::Place;
+use kvstore_storage::{BackupDir, Budget, Store, SystemClock, lies_within};
+
+use crate::{
+    error::Fatal,
+    exit::Exit,
+    settings::{Settings, object_access},
+};
+
+/// The archive at a place. Sends no request.
+pub(crate) fn open(place: &Place) -> Result<Archive, Fatal> {
+    // A relative directory is another one for a server that is started elsewhere.
+    let absolute = place.directory().and_then(|dir| std::path::absolute(dir).ok()).map(|dir| Place::from(&*dir));
+    let place = absolute.as_ref().unwrap_or(place);
+    let objects = kvstore_objects::open(place, &object_access()).map_err(|error| Fatal::new(Exit::Error, error.to_string()))?;
+    Ok(Archive::new(objects, &place.to_string()))
+}
+
+/// The archive of the settings, if there is one. Sends no request.
+pub(crate) fn of_settings(settings: &Settings) -> anyhow::Result<Option<Archive>> {
+    let Some(place) = settings.archive_place()? else { return Ok(None) };
+    if place.directory().is_some_and(|dir| is_taken(dir, &settings.data_dir)) {
+        let reason =
+            format!("the archive {place} is, or lies in, a data directory or a backup; name a directory of its own, best on another disk");
+        return Err(Fatal::new(Exit::Error, reason).into());
+    }
+    Ok(Some(open(&place)?))
+}
+
+fn is_taken(dir: &Path, data_dir: &Path) -> bool {
+    let in_own = fs::canonicalize(dir).ok().zip(fs::canonicalize(data_dir).ok()).is_some_and(|(dir, data_dir)| dir.starts_with(data_dir));
+    in_own || BackupDir::is_one(dir) || lies_within(&dir.join("files")).is_some()
+}
+
+/// Begins to archive a store. Only the first start with a place waits for it.
+pub(crate) async fn start(
+    archive: Option<Archive>,
+    settings: &Settings,
+    store: &dyn Store,
+    budget: &Budget,
+) -> Result<Option<Archiver>, Fatal> {
+    let Some((archive, source)) = archive.and_then(|archive| Some((archive, store.archive_source()?))) else { return Ok(None) };
+    let options = ArchiverOptions {
+        every: settings.archive_every(),
+        keep: settings.archive_keep(),
+        check_database: kvstore_embedded::check_database,
+        budget: budget.clone(),
+        clock: Arc::new(SystemClock::default()),
+    };
+    Ok(Some(Archiver::start(archive, source, options).await?))
+}

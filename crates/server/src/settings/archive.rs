@@ -1,0 +1,54 @@
+//! The settings of the continuous archive: whether it can be written as they were given.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use kvstore_objects::{Access, Place};
+use kvstore_types::limits::{ARCHIVE_EVERY_SECONDS_DEFAULT, ARCHIVE_KEEP_SECONDS_DEFAULT};
+
+use super::{Settings, Storage};
+
+impl Settings {
+    /// Where the archive is kept, if there is one.
+    pub(crate) fn archive_place(&self) -> anyhow::Result<Option<Place>> {
+        self.archive.as_deref().map(str::parse).transpose().context("archive can't be used")
+    }
+
+    /// How far the archive may be behind.
+    pub(crate) fn archive_every(&self) -> Duration {
+        Duration::from_secs(self.archive_every.unwrap_or(ARCHIVE_EVERY_SECONDS_DEFAULT))
+    }
+
+    /// How far back every moment can be restored.
+    pub(crate) fn archive_keep(&self) -> Duration {
+        Duration::from_secs(self.archive_keep.unwrap_or(ARCHIVE_KEEP_SECONDS_DEFAULT))
+    }
+
+    pub(super) fn check_archive(&self) -> anyhow::Result<()> {
+        let given = [
+            ("archive", self.archive.is_some()),
+            ("archive_every", self.archive_every.is_some()),
+            ("archive_keep", self.archive_keep.is_some()),
+        ];
+        let Some((name, _)) = given.into_iter().find(|(_, is_given)| *is_given) else { return Ok(()) };
+        match self.storage {
+            Storage::Embedded => {}
+            Storage::Postgres => {
+                bail!(
+                    "{name} is set, and the storage is postgres: its log is the database's; unset it, and archive with pgBackRest or WAL-G"
+                )
+            }
+        }
+        ensure!(self.archive_place()?.is_some(), "{name} is set, and there is no archive without a place: give --archive");
+        ensure!(self.archive_every != Some(0), "archive_every is 0; give at least 1 second");
+        ensure!(self.archive_every.is_none_or(|seconds| seconds <= 86_400), "archive_every is more than a day; --backup-dir is for that");
+        ensure!(self.archive_keep != Some(0), "archive_keep is 0; give how far back a restore may go, such as 7d");
+        ensure!(self.archive_keep.is_none_or(|seconds| seconds <= 36_600 * 86_400), "archive_keep is more than a hundred years");
+        Ok(())
+    }
+}
+
+/// What the variables of AWS's tools say about object storage.
+pub(crate) fn object_access() -> Access {
+    Access::from_variables(|name| std::env::var(name).ok())
+}

@@ -1,0 +1,109 @@
+//! The continuous archive in a directory, as a user meets it. What needs a storage that fails, or a clock, is tested in `crates/archive`.
+
+mod bad_input;
+mod cluster;
+mod lost_machine;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Output,
+};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::running::{Server, eventually, expect_exit, kvstore, run, text};
+
+/// A place, and data directories beside it.
+pub(crate) struct Site(TempDir);
+
+impl Site {
+    pub(crate) fn new() -> Self {
+        let site = Self(TempDir::new().expect("a directory"));
+        fs::create_dir(site.place()).expect("a directory");
+        site
+    }
+
+    pub(crate) fn path(&self, name: &str) -> String {
+        self.0.path().join(name).to_str().expect("UTF-8").to_owned()
+    }
+
+    pub(crate) fn place(&self) -> String {
+        self.path("place")
+    }
+
+    /// Starts a server with the archive, and waits until that has all.
+    pub(crate) fn serve(&self, data: &str) -> Server {
+        let server = Server::start(Path::new(&self.path(data)), &["--archive", &self.place(), "--archive-every", "1"]);
+        caught_up(&server);
+        server
+    }
+
+    pub(crate) fn restore(&self, data: &str, arguments: &[&str]) -> Output {
+        run(kvstore(&[&["restore", &self.place(), "--data-dir", &self.path(data)], arguments].concat()), b"")
+    }
+
+    fn check(&self, code: i32) -> String {
+        expect_exit(&run(kvstore(&["check", &self.place()]), b""), code)
+    }
+
+    /// The export of what a restore makes, with all metadata.
+    fn restored(&self, arguments: &[&str]) -> String {
+        expect_exit(&self.restore("restored", arguments), 0);
+        expect_exit(&run(kvstore(&["check", &self.path("restored")]), b""), 0);
+        let entries = entries(&Server::start(Path::new(&self.path("restored")), &[]));
+        fs::remove_dir_all(self.path("restored")).expect("removable");
+        entries
+    }
+
+    /// The message of a restore that is refused, and leaves nothing behind.
+    #[track_caller]
+    fn refused(&self, arguments: &[&str], code: i32) -> String {
+        let output = self.restore("refused", arguments);
+        expect_exit(&output, code);
+        assert!(!Path::new(&self.path("refused")).exists(), "{arguments:?} left a directory");
+        text(&output.stderr)
+    }
+
+    /// The objects in the folders of this name, in the order of their names.
+    fn objects(&self, folder: &str) -> Vec<PathBuf> {
+        let inside = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("an entry").path());
+        let place = PathBuf::from(self.place());
+        let mut objects: Vec<_> = inside(place.clone()).chain([place]).flat_map(|parent| inside(parent.join(folder))).collect();
+        objects.sort_by_key(|path| path.file_name().map(ToOwned::to_owned));
+        objects
+    }
+
+    fn copy(&self, from: &str, to: &str) {
+        assert!(std::process::Command::new("cp").args(["-a", &self.path(from), &self.path(to)]).status().expect("cp").success());
+    }
+}
+
+/// The member `archive` of health.
+fn health(server: &Server) -> Value {
+    let answer = server.http_get("/kv-store/v1/health/");
+    let health: Value = serde_json::from_str(answer.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
+    health.get("archive").cloned().unwrap_or_default()
+}
+
+#[track_caller]
+pub(crate) fn caught_up(server: &Server) {
+    eventually("the archive has all", || health(server).get("behind_seconds").is_some_and(|behind| behind == 0));
+}
+
+fn entries(server: &Server) -> String {
+    expect_exit(&server.client(&["export", "-", "--with-metadata"], b""), 0)
+}
+
+/// Stores a value. Gives the revision and the time of that.
+fn put(server: &Server, key: &str, value: &str) -> (String, String) {
+    let entry: Value = serde_json::from_str(&expect_exit(&server.client(&["put", key, value, "-o", "json"], b""), 0)).expect("an entry");
+    let member = |name| entry.get(name).expect("a member").to_string().trim_matches('"').to_owned();
+    (member("revision"), member("updated_at"))
+}
+
+#[track_caller]
+fn says(message: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|part| message.contains(part)), "{parts:?} are not all in: {message}");
+}
