@@ -23,8 +23,8 @@ use crate::{
 const RECENT_BYTES_MAX: u64 = 16 << 20;
 /// Between two places that are known there is about so much log.
 const PLACE_EVERY_BYTES: u64 = 64 << 10;
-/// How many of these a piece of the log goes over that is read at once.
-const PLACES_PER_PIECE: usize = 8;
+/// A piece of the log that is read or sent at once ends with the entry that makes it this large. A leader has one in memory for each follower.
+const PIECE_BYTES: u64 = 1 << 20;
 
 /// A closed file of the log.
 #[derive(Debug, Clone, Copy)]
@@ -250,6 +250,19 @@ impl Contents {
 
     /// Where a piece ends that begins with this entry: a read must not take all of the log into memory.
     pub(super) fn piece_end(&self, from: u64) -> u64 {
-        self.places.range(from + 1..).nth(PLACES_PER_PIECE).map_or(u64::MAX, |(index, _)| *index)
+        if self.is_recent(from) {
+            let mut bytes = 0;
+            let mut later = self.recent.iter().skip(self.recent.partition_point(|entry| entry.log_id.index < from));
+            let last = later.find(|entry| {
+                bytes += entry_bytes(entry);
+                bytes >= PIECE_BYTES
+            });
+            return last.map_or(u64::MAX, |entry| entry.log_id.index + 1);
+        }
+        let start = self.places.range(..=from).next_back().map(|(_, start)| start.place);
+        let is_far =
+            |place: LogOffset| start.is_none_or(|start| place.segment != start.segment || place.offset >= start.offset + PIECE_BYTES);
+        let far = self.places.range(from + 1..).find(|(_, later)| is_far(later.place)).map(|(index, _)| *index);
+        far.into_iter().chain(self.recent.front().map(|entry| entry.log_id.index)).min().unwrap_or(u64::MAX)
     }
 }

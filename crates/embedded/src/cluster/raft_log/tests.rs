@@ -241,3 +241,20 @@ async fn a_leader_whose_sync_stands_still_appends_no_more_than_a_limit() {
     drop(stalled);
     assert!(tokio::time::timeout(Duration::from_secs(30), log.room_for_leader(1)).await.expect("room, once they are written"));
 }
+
+/// A piece had nine records however large, and a leader held one for each follower, twice.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_piece_of_large_entries_is_as_small_in_the_files_as_in_memory() {
+    let dir = TempDir::new().expect("a directory");
+    let mut log = open(dir.path());
+    let record = CommitRecord { meta: vec![("large".into(), vec![0; 1 << 20])], ..CommitRecord::default() };
+    let proposal = Proposal::new(record.position, record);
+    for index in 0..20 {
+        log.blocking_append([Entry::new(log_id(1, index), EntryPayload::Normal(proposal.clone()))]).await.expect("written");
+    }
+    assert!(!log.contents().is_recent(0) && log.contents().is_recent(18));
+    for index in 0..20 {
+        let piece = log.read_piece(index..20).expect("readable");
+        assert_eq!(piece.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), [index]);
+    }
+}
