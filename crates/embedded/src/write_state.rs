@@ -36,7 +36,8 @@ pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> Write
         WriteAvailability::Damaged => refuses(
             StoreState::Damaged,
             format!(
-                "{} is damaged or can't be read, so nothing is written any more; what is sound is read. Look at the disk, and restore a backup",
+                "{} is damaged or can't be read, so nothing is written any more; what is sound is read. Look at the disk, and restore a backup \
+                 or, in a cluster, replace this node",
                 engine.damage().unwrap_or_default()
             ),
         ),

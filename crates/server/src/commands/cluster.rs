@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use anyhow::{Context, bail};
-use clap::{Args, Subcommand};
+use clap::{Arg, Args, Subcommand};
 use kvstore_client::{Client, MemberHealth};
 use kvstore_embedded::EmbeddedConfig;
 
@@ -36,9 +36,17 @@ enum Action {
     /// Hand the lead to a node
     Lead(Chosen),
     /// Make the data of a single node, which is stopped, the beginning of a cluster
+    #[command(mut_args = hide_unused)]
     Init(Box<Given>),
     /// Go on with this node alone, which is stopped: for when a majority of the nodes is lost for good
+    #[command(mut_args = hide_unused)]
     Recover(Box<Given>),
+}
+
+/// A stopped node takes all settings of its server, so that one file or environment serves both. The help shows those that matter.
+fn hide_unused(setting: Arg) -> Arg {
+    let is_used = ["config", "data_dir", "listen", "node_url", "cluster_secret"].contains(&setting.get_id().as_str());
+    if is_used { setting } else { setting.hide(true) }
 }
 
 #[derive(Debug, Args)]
