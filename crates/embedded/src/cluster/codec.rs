@@ -55,6 +55,15 @@ pub(crate) fn take_log_id(bytes: &mut &[u8]) -> Result<Option<LogId>, DecodeErro
     Ok(number.checked_sub(1).map(|index| log_id(term, index)))
 }
 
+pub(super) fn put_position(out: &mut Vec<u8>, position: Position) {
+    out.put_varint(position.revision.0);
+    out.put_time(position.stamp);
+}
+
+pub(super) fn take_position(bytes: &mut &[u8]) -> Result<Position, DecodeError> {
+    Ok(Position { revision: Revision(bytes.take_varint()?), stamp: bytes.take_time()? })
+}
+
 pub(crate) fn put_vote(out: &mut Vec<u8>, vote: Option<&Vote>) {
     out.push(vote.map_or(0, |vote| 1 + u8::from(vote.committed)));
     out.put_varint(vote.map_or(0, |vote| vote.leader_id.term));
@@ -113,8 +122,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
         EntryPayload::Blank => out.push(BLANK),
         EntryPayload::Normal(proposal) => {
             out.push(DATA);
-            out.put_varint(proposal.evaluated_on.revision.0);
-            out.put_time(proposal.evaluated_on.stamp);
+            put_position(out, proposal.evaluated_on);
             out.put_bytes(&proposal.heads);
             out.put_varint(values(entry).map(|value| value.len() as u64).sum());
         }
@@ -150,8 +158,7 @@ impl<'a> EncodedEntry<'a> {
         let payload = match bytes.take_u8()? {
             BLANK => EncodedPayload::Blank,
             DATA => {
-                let evaluated_on = Position { revision: Revision(bytes.take_varint()?), stamp: bytes.take_time()? };
-                EncodedPayload::Data { evaluated_on, heads: bytes.take_bytes()?, values_len: bytes.take_varint()? }
+                EncodedPayload::Data { evaluated_on: take_position(bytes)?, heads: bytes.take_bytes()?, values_len: bytes.take_varint()? }
             }
             MEMBERSHIP => EncodedPayload::Membership(take_membership(bytes)?),
             _ => return Err(DecodeError::OutOfRange),

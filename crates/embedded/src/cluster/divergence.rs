@@ -2,7 +2,7 @@
 //!
 //! - *Log reversion.* A node whose log ends before what a peer knows it had (`log_ends.rs`) is excluded.
 //! - *Lost commits.* Where such a node was not noticed and helped to elect a leader, that leader lacks committed entries. A node that has them
-//!   finds out, sets its data aside, and joins empty.
+//!   finds out, sets its data aside, and joins empty. The two histories may use the same terms, so their writes are compared too.
 //! - *Different data.* A node that passed over an entry is in doubt until a later entry fits, or a peer has its position at the same entry.
 //!
 //! A starting node takes no part in Raft until one round of polls has been checked.
@@ -10,12 +10,13 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use kvstore_storage::Position;
 use kvstore_types::{DecodeError, Revision};
 use openraft::{EntryPayload, async_runtime::WatchReceiver as _, storage::RaftLogStorage as _};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
-    codec::{put_log_id, take_log_id},
+    codec::{put_log_id, put_position, take_log_id, take_position},
     contacts::ANSWER_MAX,
     introduction::{Fitness, Introduction},
     member::Member,
@@ -31,36 +32,57 @@ use crate::{data_dir::set_aside, mutant};
 pub(super) const VETTING_MAX: Duration = Duration::from_secs(3);
 /// How long the search for the first lost entry may take.
 const SEARCH_MAX: Duration = Duration::from_secs(10);
+const SEARCH_PAUSE: Duration = Duration::from_millis(100);
+/// How many entries without a write, as elections make them, the search for the last write goes back.
+const LOOK_BACK_MAX: usize = 64;
 
 const FORKED: &str = "the cluster's leader lacks committed writes that this node has, and the other nodes are no majority without it. Bring \
-    back the missing nodes, and restart this one; or choose the node whose data is to go on, and run `kvstore cluster recover` there";
+    back the missing nodes; or choose the node whose data is to go on, and run `kvstore cluster recover` there";
 
-/// The leader, with its term, whose log was found to have all that is committed here.
-pub(super) type VerifiedLeader = Option<(u64, u64)>;
+/// What the leaders' answers have shown so far.
+#[derive(Default)]
+pub(super) struct LeaderChecks {
+    /// The last leader, with its term, whose log had all that is committed here.
+    verified: Option<(u64, u64)>,
+    /// One lacked committed entries, and this node waits for a majority of the others.
+    is_forked: bool,
+}
+
+/// The leader among the answers, with its term.
+fn leader_of<'a>(answers: impl Iterator<Item = &'a Introduction>) -> Option<(u64, u64)> {
+    let leaders = answers.filter(|answer| answer.time.is_some()).filter_map(|answer| Some((answer.id, answer.report.as_ref()?.term)));
+    leaders.max_by_key(|(_, term)| *term)
+}
 
 impl<E: Replica> Member<E> {
     /// Judges this node's data by a round of polls. `false` where a leader that serves has left the question open.
-    pub(super) async fn check_data(&self, answers: &[Arc<Introduction>], verified: &mut VerifiedLeader) -> bool {
+    pub(super) async fn check_data(&self, answers: &[Arc<Introduction>], checks: &mut LeaderChecks) -> bool {
         let cluster = self.log.feed.end().store;
         let answers: Vec<_> = answers.iter().map(Arc::as_ref).filter(|answer| answer.cluster == cluster || cluster == 0).collect();
         for answer in &answers {
             self.check_reversion(answer.peer(self.id).and_then(|own| own.durable)).await;
         }
         self.note_log_ends(&answers);
-        self.compare_positions(&answers);
-        let leader =
-            answers.iter().filter(|answer| answer.time.is_some()).filter_map(|answer| Some((answer.id, answer.report.as_ref()?.term)));
-        let leader =
-            leader.max_by_key(|(_, term)| *term).filter(|_| !self.exclusion.keeps_out() && !mutant::is("takes-back-a-reverted-log"));
-        if let (Some((id, _)), Some(committed), true) = (leader, self.committed(), leader != *verified) {
-            match self.leader_holds(id, committed).await {
-                Some(true) => *verified = leader,
-                Some(false) if self.others_are_a_majority(&answers) => self.step_aside(id, committed).await,
-                Some(false) => drop(self.exclusion.keep_out(FORKED.to_owned())),
-                None => {
-                    return !answers.iter().any(|answer| answer.id == id && answer.report.as_ref().is_some_and(|own| own.state.reads()));
-                }
+        let is_settled = self.check_leader(&answers, checks).await;
+        // Data also differs where the others have lost commits, and that has another remedy.
+        let may_condemn = checks.verified.is_some() || self.readiness.has_served() || self.raft.is_leader();
+        self.compare_positions(&answers, may_condemn);
+        is_settled
+    }
+
+    /// Asks a new leader whether it has all that is committed here. `false` where it serves, and has left the question open.
+    async fn check_leader(&self, answers: &[&Introduction], checks: &mut LeaderChecks) -> bool {
+        let may_ask = (checks.is_forked || !self.exclusion.keeps_out()) && !mutant::is("takes-back-a-reverted-log");
+        let leader = leader_of(answers.iter().copied()).filter(|leader| may_ask && checks.verified != Some(*leader));
+        let (Some((id, _)), Some(committed)) = (leader, self.committed()) else { return true };
+        match self.leader_holds(id, committed).await {
+            Some(true) => checks.verified = leader,
+            Some(false) if self.others_are_a_majority(answers) => {
+                checks.is_forked = false;
+                self.step_aside(committed).await;
             }
+            Some(false) => checks.is_forked |= self.exclusion.keep_out(FORKED.to_owned()),
+            None => return !answers.iter().any(|answer| answer.id == id && answer.report.as_ref().is_some_and(|own| own.state.reads())),
         }
         true
     }
@@ -108,7 +130,7 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    fn compare_positions(&self, answers: &[&Introduction]) {
+    fn compare_positions(&self, answers: &[&Introduction], may_condemn: bool) {
         let ((applied, position), others) = (self.state.reached(), self.others().len());
         let level = answers.iter().filter(|answer| answer.applied == applied).filter_map(|answer| answer.report.as_ref());
         let (equal, different): (Vec<_>, Vec<_>) = level.partition(|report| report.position == position);
@@ -116,7 +138,7 @@ impl<E: Replica> Member<E> {
         let is_refuted = self.state.is_in_doubt() && different.iter().any(|report| report.fitness < Fitness::Unsettled);
         if others == 0 || !equal.is_empty() {
             self.state.end_doubt(applied);
-        } else if (is_outvoted || is_refuted) && !mutant::is("starts-with-a-hole") {
+        } else if (is_outvoted || is_refuted) && may_condemn && !mutant::is("starts-with-a-hole") {
             self.exclusion.condemn(&format!("this node's data differs from that of the others after {applied} entries of the log"));
         }
     }
@@ -127,7 +149,32 @@ impl<E: Replica> Member<E> {
         let mut body = Vec::new();
         put_log_id(&mut body, Some(&entry));
         let answer = timeout(ANSWER_MAX, self.peers.call(leader, &url, Purpose::Control, HOLDS_ENTRY, body.into())).await.ok()?.ok()?;
-        answer.body.first().filter(|_| answer.kind == HOLDS_ENTRY).map(|holds| *holds != 0)
+        let (holds, mut rest) = answer.body.split_first().filter(|_| answer.kind == HOLDS_ENTRY)?;
+        let last_writes = take_position(&mut rest).ok().zip(self.last_write(entry));
+        Some(*holds != 0 && last_writes.is_none_or(|(theirs, own)| theirs == own))
+    }
+
+    /// Asks until a leader answers.
+    async fn any_leader_holds(&self, entry: LogId) -> bool {
+        loop {
+            if let Some((leader, _)) = leader_of(self.poll_all(ANSWER_MAX).await.iter().map(Arc::as_ref))
+                && let Some(holds) = self.leader_holds(leader, entry).await
+            {
+                return holds;
+            }
+            sleep(SEARCH_PAUSE).await;
+        }
+    }
+
+    /// The revision and the time of the last write up to an entry, if the log has both. While a copy is installed it may have others.
+    fn last_write(&self, up_to: LogId) -> Option<Position> {
+        let read = |index| tokio::task::block_in_place(|| self.log.raft_log.read_piece(index..index + 1)).ok()?.pop();
+        let last = read(up_to.index).filter(|last| last.log_id == up_to)?;
+        let earlier = (0..up_to.index).rev().take(LOOK_BACK_MAX).map_while(read);
+        std::iter::once(last).chain(earlier).find_map(|entry| match entry.payload {
+            EntryPayload::Normal(proposal) => Some(proposal.record.position),
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        })
     }
 
     /// The leader's side of [`Self::leader_holds`]. A purged entry whose term is forgotten counts as held.
@@ -144,13 +191,18 @@ impl<E: Replica> Member<E> {
                 _ => ids.get(entry.index) == Some(entry),
             })
         };
-        Ok(holds.await.map(u8::from).into_iter().collect())
+        let Some(holds) = holds.await else { return Ok(Bytes::new()) };
+        let mut answer = vec![u8::from(holds)];
+        if let Some(position) = self.last_write(entry).filter(|_| holds) {
+            put_position(&mut answer, position);
+        }
+        Ok(answer.into())
     }
 
     /// Has the data set aside at the next opening, and the store opened again.
-    async fn step_aside(&self, leader: u64, committed: LogId) {
+    async fn step_aside(&self, committed: LogId) {
         self.exclusion.keep_out("the cluster's leader lacks committed writes that this node has; it is to set its data aside".to_owned());
-        let revisions = match timeout(SEARCH_MAX, self.lost_revisions(leader, committed)).await.ok().flatten() {
+        let revisions = match timeout(SEARCH_MAX, self.lost_revisions(committed)).await.ok().flatten() {
             Some((first, last)) if first <= last => format!("{first} to {last}"),
             Some(_) => "none".to_owned(),
             None => format!("the last ones up to {}", self.state.reached().1.revision),
@@ -169,15 +221,15 @@ impl<E: Replica> Member<E> {
     }
 
     /// The first and the last revision that the leader lacks, by a binary search for the first entry that it lacks.
-    async fn lost_revisions(&self, leader: u64, committed: LogId) -> Option<(Revision, Revision)> {
+    async fn lost_revisions(&self, committed: LogId) -> Option<(Revision, Revision)> {
         let ids = self.raft.with_raft_state(|state| state.log_ids.clone()).await.ok()?;
         if let Some(purged) = ids.purged() {
-            self.leader_holds(leader, *purged).await?.then_some(())?;
+            self.any_leader_holds(*purged).await.then_some(())?;
         }
         let (mut low, mut high) = (ids.purged().map_or(0, |purged| purged.index + 1), committed.index);
         while low < high {
             let middle = low.midpoint(high);
-            if self.leader_holds(leader, ids.get(middle)?).await? { low = middle + 1 } else { high = middle }
+            if self.any_leader_holds(ids.get(middle)?).await { low = middle + 1 } else { high = middle }
         }
         let mut revisions = None;
         while low <= committed.index {

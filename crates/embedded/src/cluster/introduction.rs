@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use kvstore_storage::{Position, StoreState};
 use kvstore_types::{
-    DecodeError, Revision, Timestamp,
+    DecodeError, Timestamp,
     encoding::{Reader as _, Writer as _},
 };
 
 use super::{
-    codec::{put_log_id, take_log_id, text},
+    codec::{put_log_id, put_position, take_log_id, take_position, text},
     messages::FIRST_VERSION,
     raft_types::LogId,
 };
@@ -153,8 +153,7 @@ impl NodeReport {
         out.push(self.fitness as u8);
         out.put_varint(self.term);
         out.put_time(self.wall);
-        out.put_varint(self.position.revision.0);
-        out.put_time(self.position.stamp);
+        put_position(out, self.position);
         put_log_id(out, self.durable.as_ref());
         out.put_varint(self.peers.len() as u64);
         for peer in &self.peers {
@@ -169,7 +168,7 @@ impl NodeReport {
     fn decode(body: &mut &[u8]) -> Result<Self, DecodeError> {
         let state = take_text(body)?.and_then(|name| StoreState::named(&name)).unwrap_or(StoreState::Unreachable);
         let (problem, fitness, term, wall) = (take_text(body)?, Fitness::of(body.take_u8()?), body.take_varint()?, body.take_time()?);
-        let position = Position { revision: Revision(body.take_varint()?), stamp: body.take_time()? };
+        let position = take_position(body)?;
         let durable = take_log_id(body)?;
         let peers = (0..body.take_varint()?).map(|_| {
             let (id, url, is_reachable) = (body.take_varint()?, take_text(body)?.unwrap_or_default(), body.take_u8()? != 0);

@@ -7,7 +7,12 @@ use kvstore_storage::{ClusterStatus, MemberRole};
 use metrics::gauge;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{divergence::VETTING_MAX, handover::HandoverPace, member::Member, replica::Replica};
+use super::{
+    divergence::{LeaderChecks, VETTING_MAX},
+    handover::HandoverPace,
+    member::Member,
+    replica::Replica,
+};
 
 const POLL_EVERY: Duration = Duration::from_millis(400);
 const UPKEEP_EVERY: Duration = Duration::from_secs(1);
@@ -24,12 +29,12 @@ impl<E: Replica> Member<E> {
     async fn watch_members(self: Arc<Self>) {
         // Raft has published its membership once it answers.
         let _ = self.raft.is_initialized().await;
-        let (mut verified, mut pace, mut labelled) = (None, HandoverPace::default(), BTreeSet::new());
+        let (mut checks, mut pace, mut labelled) = (LeaderChecks::default(), HandoverPace::default(), BTreeSet::new());
         let begun = Instant::now();
         loop {
             let answers = self.poll_round().await;
             self.exclusion.note_membership(self.log.feed.end().store, &self.occupants(&answers).await);
-            if self.check_data(&answers, &mut verified).await || begun.elapsed() > VETTING_MAX {
+            if self.check_data(&answers, &mut checks).await || begun.elapsed() > VETTING_MAX {
                 self.vetted.cancel();
             }
             self.place_lead(&mut pace).await;

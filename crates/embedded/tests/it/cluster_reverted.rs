@@ -127,6 +127,41 @@ async fn a_node_that_alone_has_committed_writes_sets_them_aside_though_the_leade
     joins_empty(rig, former).await;
 }
 
+/// Both histories had an entry of the same term at the same index, so the leader said that it held it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_alone_has_committed_writes_sets_them_aside_though_the_terms_are_the_same() {
+    let dir = TempDir::new().expect("a directory");
+    let image = dir.path().join("image");
+    let mut rig = Rig::three().await;
+    let former = rig.id(0);
+    stop_in_one_term(&mut rig, &[0, 1, 2]).await;
+    copy_dir(&rig.data(1), &image).expect("copied");
+
+    rig.start(0).await;
+    rig.start(1).await;
+    rig.write(0, "later", "2").await;
+    stop_in_one_term(&mut rig, &[0, 1]).await;
+    rig.empty_directory(1).await;
+    copy_dir(&image, &rig.data(1)).expect("copied");
+
+    rig.start(1).await;
+    rig.start(2).await;
+    for node in [1, 2, 1, 2] {
+        rig.write(node, "instead", "3").await;
+        rig.read(node, "instead").await;
+    }
+    joins_empty(rig, former).await;
+}
+
+/// Stops the leader last, so that it has no successor.
+async fn stop_in_one_term(rig: &mut Rig, nodes: &[usize]) {
+    let leader = rig.leader().await;
+    for node in nodes.iter().copied().filter(|node| *node != leader).chain([leader]) {
+        rig.stop(node).await;
+        rig.wait_until_free(node).await;
+    }
+}
+
 async fn joins_empty(mut rig: Rig, former: u64) {
     rig.start(0).await;
     until("it asks to be opened again", async || rig.node(0).can_be_reopened()).await;
