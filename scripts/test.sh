@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# What `make test` runs. Once all is built, what checks the binaries runs beside lints, documents and tests: most tests wait for timers,
-# disks and other processes, and leave the processor to others.
+# What `make test` runs. Once all is built, what checks the binaries runs beside lints and documents. The tests come last, and alone:
+# clusters elect leaders and miss their polls when other work takes the processors.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export PATH="$HOME/.cargo/bin:$PATH"
@@ -8,7 +8,7 @@ export PATH="$HOME/.cargo/bin:$PATH"
 flags=(--workspace --locked)
 built=${CARGO_TARGET_DIR:-target}/debug
 # Tests that wait leave the processors to others.
-export RUST_TEST_THREADS=$(($(nproc) + 4))
+export RUST_TEST_THREADS=$(($(nproc) + 2))
 work=$(mktemp -d)
 touch "$work/steps"
 beside=
@@ -19,7 +19,7 @@ finish() {
     if [ -n "$beside" ]; then
         kill -TERM -- "-$beside" 2>/dev/null || true
         wait "$beside" 2>/dev/null || true
-        printf '\n== what ran beside the tests\n'
+        printf '\n== what ran beside the lints\n'
         cat "$work/output"
     fi
     printf '\n== summary\n'
@@ -73,5 +73,7 @@ beside=$!
 set +m
 step lint cargo clippy "${flags[@]}" --all-targets -- -D warnings
 step docs documented
-step tests cargo test "${flags[@]}"
 wait "$beside"
+beside=
+cat "$work/output"
+step tests cargo test "${flags[@]}" --no-fail-fast
