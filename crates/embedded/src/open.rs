@@ -114,7 +114,7 @@ fn open_member(config: &EmbeddedConfig, missing_log: MissingLog) -> Result<(Rock
         {
             return Err(log_is_missing(root));
         }
-        let raft_log = RaftLog::open(&root.join(RAFT), identity, entry_id(applied).as_ref(), config.changes_kept);
+        let raft_log = RaftLog::open(&root.join(RAFT), identity, entry_id(applied).as_ref(), config.changes_kept, config.memory);
         let raft_log = raft_log.map_err(|error| match error.kind() {
             std::io::ErrorKind::InvalidData => {
                 OpenError::Damaged(format!("the cluster's log in {}: {error}. Nothing was changed. {ELSEWHERE}", root.join(RAFT).display()))

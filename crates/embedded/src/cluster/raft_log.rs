@@ -30,6 +30,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kvstore_storage::MemoryPlan;
 use openraft::impls::leader_id_std::LeaderId;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -54,6 +55,9 @@ use crate::{
     },
     mutant,
 };
+
+/// The most memory for entries that are on disk, however large the budget.
+const RECENT_BYTES_MAX: u64 = 16 << 20;
 
 /// A node's copy of the log.
 #[derive(Clone)]
@@ -102,7 +106,7 @@ fn examine(dir: &Path, identity: &str) -> io::Result<(Recovery, AppliedPosition)
 /// It is damaged, can't be read, or begins after what is in tables.
 pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::Result<u64> {
     examine(dir, identity)?;
-    let contents = Contents::read(&Files::new(LogReader::new(dir, identity)), None)?;
+    let contents = Contents::read(&Files::new(LogReader::new(dir, identity)), None, 0)?;
     let (first, end) = contents.range();
     if first > after(applied) {
         let reason = format!("it begins with entry {first}, and the data end before entry {}", after(applied));
@@ -116,13 +120,19 @@ impl RaftLog {
     ///
     /// # Errors
     /// It is damaged, or can't be read.
-    pub(crate) fn open(dir: &Path, identity: &str, applied: Option<&LogId>, changes_kept: ChangesKept) -> io::Result<Self> {
+    pub(crate) fn open(
+        dir: &Path,
+        identity: &str,
+        applied: Option<&LogId>,
+        changes_kept: ChangesKept,
+        memory: MemoryPlan,
+    ) -> io::Result<Self> {
         let (recovery, reached) = examine(dir, identity)?;
         recovery.cut(&dir.join("damaged"))?;
         let wal = WriteAheadLog::begin(dir, identity, &recovery)?;
         let mark = HighWaterMark::begin(dir, identity, dir, reached)?;
         let files = Files::new(wal.reader());
-        let mut contents = Contents::read(&files, applied)?;
+        let mut contents = Contents::read(&files, applied, RECENT_BYTES_MAX.min(memory.in_flight / 2))?;
         if mutant::is("resumes-without-its-vote") {
             contents.vote = None;
         }

@@ -19,8 +19,6 @@ use crate::{
     log::wal::{ClosedSegment, LogOffset},
 };
 
-/// Entries that are on disk are kept in memory up to so many bytes, for nodes that are a moment behind.
-const RECENT_BYTES_MAX: u64 = 16 << 20;
 /// Between two places that are known there is about so much log.
 const PLACE_EVERY_BYTES: u64 = 64 << 10;
 /// A piece of the log that is read or sent at once ends with the entry that makes it this large. A leader has one in memory for each follower.
@@ -49,6 +47,8 @@ pub(super) struct Contents {
     /// The newest entries, without a gap up to the last one.
     recent: VecDeque<Entry>,
     recent_bytes: u64,
+    /// Entries that are on disk stay in `recent` up to so many bytes, for nodes that are a moment behind.
+    recent_bytes_max: u64,
     /// Where records begin, by the index of their first entry.
     places: BTreeMap<u64, RecordPlace>,
     /// The index after the last entry that is on disk.
@@ -75,8 +75,8 @@ fn entry_bytes(entry: &Entry) -> u64 {
 
 impl Contents {
     /// Reads the files. Entries after `applied` come into memory.
-    pub(super) fn read(files: &Files, applied: Option<&LogId>) -> io::Result<Self> {
-        let mut contents = Self::default();
+    pub(super) fn read(files: &Files, applied: Option<&LogId>, recent_bytes_max: u64) -> io::Result<Self> {
+        let mut contents = Self { recent_bytes_max, ..Self::default() };
         files.read_all(after(applied), &mut |place, record| {
             (contents.vote, contents.committed) = (record.vote, record.committed);
             for step in record.steps {
@@ -89,7 +89,7 @@ impl Contents {
                     contents.last = step.ids.last().copied();
                 }
                 step.entries.into_iter().for_each(|entry| contents.keep(entry));
-                while contents.recent_bytes > RECENT_BYTES_MAX {
+                while contents.recent_bytes > recent_bytes_max {
                     contents.drop_oldest();
                 }
             }
@@ -178,7 +178,7 @@ impl Contents {
                 self.written = last.log_id.index + 1;
             }
         }
-        while self.recent_bytes > RECENT_BYTES_MAX && self.recent.front().is_some_and(|entry| entry.log_id.index < self.written) {
+        while self.recent_bytes > self.recent_bytes_max && self.recent.front().is_some_and(|entry| entry.log_id.index < self.written) {
             self.drop_oldest();
         }
     }
