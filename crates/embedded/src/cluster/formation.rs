@@ -127,9 +127,9 @@ impl<E: Replica> Member<E> {
     }
 }
 
-/// The command by which an empty node joins the cluster of this one.
+/// The command by which an empty node joins the cluster of this one. A member that never had an entry is joining too, and not lost.
 fn way_in(member: &Introduction) -> String {
-    match member.peers().find(|peer| !peer.is_reachable) {
+    match member.peers().find(|peer| !peer.is_reachable && peer.durable.is_some()) {
         Some(lost) => format!(
             "if this node comes in place of the one at {}, which does not answer, run `kvstore cluster replace {:016x} URL` there, with this node's URL",
             lost.url, lost.id

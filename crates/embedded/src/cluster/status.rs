@@ -167,7 +167,8 @@ impl<E: Replica> Member<E> {
             Some(Contact { introduction, .. }) => {
                 member.is_excluded = introduction.fitness() == Fitness::Excluded;
                 member.state = Some(introduction.report.as_ref().map_or(StoreState::Ready, |report| report.state));
-                member.problem = introduction.report.as_ref().and_then(|report| report.problem.clone());
+                let stopping = || (member.state == Some(StoreState::Stopping)).then(|| "it is stopping".to_owned());
+                member.problem = introduction.report.as_ref().and_then(|report| report.problem.clone()).or_else(stopping);
             }
             None => {
                 let cause = self.peers.dial_error(member.id).map(|cause| format!(": {cause}")).unwrap_or_default();

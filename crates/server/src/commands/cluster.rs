@@ -1,10 +1,13 @@
 //! `kvstore cluster`: the nodes of a cluster, and its beginning with the data of one node.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, bail};
 use clap::{Arg, Args, Subcommand};
-use kvstore_client::{Client, MemberHealth};
+use kvstore_client::{Client, ClusterHealth, MemberHealth};
 use kvstore_embedded::EmbeddedConfig;
 
 use crate::{
@@ -15,6 +18,10 @@ use crate::{
     settings::{Given, Settings},
     terminal::escape::escape,
 };
+
+/// How long `status --check` waits for the members' next answers, and how often it looks.
+const ANSWERS_MAX: Duration = Duration::from_secs(3);
+const ANSWERS_EVERY: Duration = Duration::from_millis(100);
 
 /// Show and change the nodes of a cluster
 #[derive(Debug, Args)]
@@ -51,7 +58,7 @@ fn hide_unused(setting: Arg) -> Arg {
 
 #[derive(Debug, Args)]
 struct Status {
-    /// Exit with 1 unless all nodes are "ok": then one of them may be restarted
+    /// Exit with 1 unless all nodes answer now and are "ok", and one is to spare: then one of them may be restarted
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -123,7 +130,7 @@ fn said(what: &str) -> anyhow::Result<Exit> {
 }
 
 async fn status(client: &Client, is_strict: bool) -> anyhow::Result<Exit> {
-    let cluster = client.cluster_health().await.map_err(explain)?;
+    let cluster = if is_strict { fresh_health(client).await? } else { client.cluster_health().await.map_err(explain)? };
     let (has_leader, mut is_sound) = (cluster.has_leader != Some(false), cluster.problem.is_none());
     for node in cluster.members {
         let fault = fault(&node, has_leader);
@@ -135,7 +142,28 @@ async fn status(client: &Client, is_strict: bool) -> anyhow::Result<Exit> {
     if let Some(problem) = cluster.problem {
         writeln!(io::stderr(), "{}", escape(problem.as_bytes()))?;
     }
+    if is_strict && is_sound && cluster.nodes_to_spare == Some(0) {
+        writeln!(io::stderr(), "no node is to spare: the cluster needs three members to go on without one")?;
+        is_sound = false;
+    }
     Ok(if has_leader && (is_sound || !is_strict) { Exit::Ok } else { Exit::Absent })
+}
+
+/// The health once each member has answered after this call began. A node's health names a member as gone only after some seconds.
+async fn fresh_health(client: &Client) -> anyhow::Result<ClusterHealth> {
+    let begun = Instant::now();
+    loop {
+        let waited = begun.elapsed();
+        let mut cluster = client.cluster_health().await.map_err(explain)?;
+        let is_silent = |node: &MemberHealth| node.member.last_contact_ms.is_none_or(|ms| Duration::from_millis(ms) >= waited);
+        if waited > ANSWERS_MAX || !cluster.members.iter().any(|node| is_silent(node) && node.reachable != Some(false)) {
+            for node in cluster.members.iter_mut().filter(|node| is_silent(node)) {
+                node.problem.get_or_insert_with(|| "it does not answer".to_owned());
+            }
+            return Ok(cluster);
+        }
+        tokio::time::sleep(ANSWERS_EVERY).await;
+    }
 }
 
 /// What is wrong with a node, in words.

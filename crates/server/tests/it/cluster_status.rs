@@ -38,6 +38,8 @@ fn status_health_and_metrics_say_what_is_wrong() {
 
     // An orderly stop is no error.
     assert!(!third.stop().contains("raft stopped"));
+    // The check passed for three more seconds, in which a rolling restart stopped the next node.
+    expect_exit(&first.client(&["cluster", "status", "--check"], b""), 1);
     shows(&[&format!("kvstore_cluster_node_reachable{{node=\"http://{}\"}} 0", nodes.address(2)), "kvstore_cluster_nodes_to_spare 0"]);
     eventually("the others serve", || first.client(&["cluster", "status"], b"").status.success());
     let listed = expect_exit(&first.client(&["cluster", "status", "--check"], b""), 1);
