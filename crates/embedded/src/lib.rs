@@ -37,7 +37,7 @@ mod write_back;
 mod write_state;
 mod writer;
 
-pub use cluster::{Accept, BoxStream, Connect, Membership, Stream};
+pub use cluster::{Accept, BoxStream, Connect, ListenerProblem, Membership, Stream};
 pub use config::{ChangesKept, EmbeddedConfig};
 pub use data_dir::data_directory::DataDirectory;
 pub use engine::{

@@ -107,7 +107,7 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
     let archive = archive::of_settings(settings)?;
     let plan = MemoryPlan::from_mb(settings.memory_mb);
     let budget = Budget::new(plan.in_flight);
-    let (store, links) = open_store(settings, plan, &budget.part(plan.answers)).await?;
+    let (store, links) = open_store(settings, plan, &budget.part(plan.answers), given.as_ref()).await?;
     let mut archiver = match shutdown.run_until_cancelled(archive::start(archive, settings, &*store, &budget)).await {
         Some(Ok(archiver)) => archiver,
         ended => {
@@ -285,15 +285,17 @@ fn cant_listen(flag: &str, address: SocketAddr, error: &io::Error) -> Fatal {
     Fatal::new(Exit::Listen, format!("can't listen on {address}: {error}; stop what uses it, or choose another with {flag}"))
 }
 
-/// Opens the store of the settings; one of a cluster with what takes connections of the other nodes.
-async fn open_store(settings: &Settings, memory: MemoryPlan, budget: &Budget) -> anyhow::Result<(Arc<dyn Store>, Option<TakeLink>)> {
+/// A store; one of a cluster with what takes connections of the other nodes.
+type OpenStore = (Arc<dyn Store>, Option<TakeLink>);
+
+async fn open_store(settings: &Settings, memory: MemoryPlan, budget: &Budget, tls: Option<&Encryption>) -> anyhow::Result<OpenStore> {
     match settings.storage {
-        Storage::Embedded => open_data_dir(settings, memory, budget).await,
+        Storage::Embedded => open_data_dir(settings, memory, budget, tls).await,
         Storage::Postgres => Ok((database::open(settings, budget).await?, None)),
     }
 }
 
-async fn open_data_dir(settings: &Settings, memory: MemoryPlan, budget: &Budget) -> anyhow::Result<(Arc<dyn Store>, Option<TakeLink>)> {
+async fn open_data_dir(settings: &Settings, memory: MemoryPlan, budget: &Budget, tls: Option<&Encryption>) -> anyhow::Result<OpenStore> {
     if settings.cache().is_some() {
         tracing::warn!("REDIS_URL is set and not used: the embedded store has a cache of its own; Redis goes before PostgreSQL");
     }
@@ -306,7 +308,7 @@ async fn open_data_dir(settings: &Settings, memory: MemoryPlan, budget: &Budget)
         ..EmbeddedConfig::new(&settings.data_dir)
     };
     let clock = Arc::new(SystemClock::default());
-    let membership = cluster::membership(settings)?;
+    let membership = cluster::membership(settings, tls)?;
     let opened = tokio::task::spawn_blocking(move || match membership {
         Some(membership) => open_cluster(&config, clock, membership).map(|(store, accept)| (store, Some(cluster::take_links(accept)))),
         None => open_embedded(&config, clock).map(|store| (store, None)),

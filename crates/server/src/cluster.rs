@@ -7,10 +7,10 @@ use kvstore_client::{Client, ClientOptions, Upgraded};
 use kvstore_embedded::{Accept, BoxStream, Connect, Membership};
 use parking_lot::Mutex;
 
-use crate::settings::Settings;
+use crate::{settings::Settings, tls::Encryption};
 
 /// What the settings say of the cluster that this node is to be a part of, if it is.
-pub(crate) fn membership(settings: &Settings) -> anyhow::Result<Option<Membership>> {
+pub(crate) fn membership(settings: &Settings, certificate: Option<&Encryption>) -> anyhow::Result<Option<Membership>> {
     let Some(nodes) = settings.cluster()? else { return Ok(None) };
     let clients = Arc::new(Clients { options: settings.client_options(), known: Mutex::default() });
     let connect: Connect = Arc::new(move |url| {
@@ -22,7 +22,7 @@ pub(crate) fn membership(settings: &Settings) -> anyhow::Result<Option<Membershi
     if let Some(reason) = &objection {
         tracing::warn!(reason, "the cluster's secret is short: no new cluster is formed with it, and a running one should change it");
     }
-    Ok(Some(Membership { nodes, secret, secret_also, objection, connect }))
+    Ok(Some(Membership { nodes, secret, secret_also, objection, listener_problem: certificate.map(Encryption::expiry), connect }))
 }
 
 /// A client for each other node. Making one reads the certificates of all trusted authorities.

@@ -13,6 +13,7 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use kvstore_api::TlsConfig;
+use kvstore_embedded::ListenerProblem;
 use tokio::{
     task::JoinSet,
     time::{Instant, interval},
@@ -73,6 +74,13 @@ impl Encryption {
     pub(crate) fn config(&self) -> TlsConfig {
         let identity = Arc::clone(&self.identity);
         Arc::new(move || identity.config())
+    }
+
+    /// Says that the certificate has expired, once it has.
+    pub(crate) fn expiry(&self) -> ListenerProblem {
+        let identity = Arc::clone(&self.identity);
+        let problem = "its TLS certificate has expired, and clients refuse it; replace the file";
+        Arc::new(move || matches!(identity.remaining(), Remaining::Nothing).then(|| problem.to_owned()))
     }
 
     /// The file that clients have to be given, where no authority vouches for this server.

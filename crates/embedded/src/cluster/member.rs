@@ -47,6 +47,9 @@ const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Between two tries, where nothing tells that it is time for the next.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// Says why new connections to this node fail, while they do.
+pub type ListenerProblem = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+
 pub(crate) struct Member<E: Replica> {
     pub(super) id: u64,
     pub(super) engine: Arc<E>,
@@ -83,6 +86,7 @@ pub(crate) struct Member<E: Replica> {
     pub(super) stopping: CancellationToken,
     /// The cluster's nodes as they were named when this one was started.
     pub(super) nodes: Vec<String>,
+    pub(super) listener_problem: Option<ListenerProblem>,
 }
 
 /// A write that can be tried at one node after the other.

@@ -62,6 +62,7 @@ pub(crate) const RAFT: &str = "raft";
 
 pub use self::{
     link::{BoxStream, Stream},
+    member::ListenerProblem,
     peers::Connect,
     store::{Accept, Membership},
 };

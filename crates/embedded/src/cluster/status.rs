@@ -49,7 +49,10 @@ impl<E: Replica> Member<E> {
         };
         let other_cluster = self.exclusion.reason().filter(|_| !self.exclusion.keeps_out());
         let problems: Vec<_> =
-            [outage, other_cluster, disk_problem, self.dial_problem(), self.clock_problem()].into_iter().flatten().collect();
+            [outage, other_cluster, disk_problem, self.listener_problem().or_else(|| self.dial_problem()), self.clock_problem()]
+                .into_iter()
+                .flatten()
+                .collect();
         Condition { state, problem: (!problems.is_empty()).then(|| problems.join("; ")) }
     }
 
@@ -65,7 +68,7 @@ impl<E: Replica> Member<E> {
         }
         let answers = self.contacts.last_round();
         let mut views = answers.iter().filter_map(|answer| answer.peer(self.id)).peekable();
-        let is_undialled = views.peek().is_some() && views.all(|own| own.dial_error.is_some());
+        let is_undialled = views.peek().is_some() && views.all(|own| own.dial_error.is_some()) || self.listener_problem().is_some();
         self.disk_condition().1.max(if is_undialled { Fitness::Undialled } else { Fitness::Sound })
     }
 
@@ -89,6 +92,10 @@ impl<E: Replica> Member<E> {
                 (delay >= SYNC_SLOW).then(|| format!("a sync of the log takes {:.1} seconds; look at the disk", delay.as_secs_f32())),
             ),
         }
+    }
+
+    fn listener_problem(&self) -> Option<String> {
+        self.listener_problem.as_ref().and_then(|problem| problem())
     }
 
     fn dial_problem(&self) -> Option<String> {

@@ -28,7 +28,7 @@ use super::{
     leader::Leader,
     link::BoxStream,
     log_ends::LogEnds,
-    member::Member,
+    member::{ListenerProblem, Member},
     monitor::describe_metrics,
     network::Network,
     peers::{Connect, Peers},
@@ -75,6 +75,8 @@ pub struct Membership {
     pub secret_also: Option<String>,
     /// Why this node must not form a new cluster, if it must not. It may still join one.
     pub objection: Option<String>,
+    /// For faults that the other nodes can't see, since their connections outlast them: an expired certificate.
+    pub listener_problem: Option<ListenerProblem>,
     /// The way to the others.
     pub connect: Connect,
 }
@@ -118,7 +120,7 @@ impl<E: Replica> ClusterStore<E> {
         reclaim_every: Option<Duration>,
     ) -> io::Result<(Arc<Self>, Accept)> {
         let Parts { id, engine, log, raft_log, proposals, budget, root, predecessor } = parts;
-        let Membership { nodes, secret, secret_also, objection, connect } = membership;
+        let Membership { nodes, secret, secret_also, objection, listener_problem, connect } = membership;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("raft").enable_all().build()?;
         let peers = Arc::new(Peers::new(id, Secrets::new(&secret, secret_also.as_deref()), connect));
         let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&log.feed), proposals, raft_log.passed_over())
@@ -163,6 +165,7 @@ impl<E: Replica> ClusterStore<E> {
             writer: watch::Sender::new(None),
             stopping: CancellationToken::new(),
             nodes,
+            listener_problem,
         });
         member.peers.endpoint.handler.get_or_init(|| Arc::downgrade(&member) as _);
         describe_metrics();

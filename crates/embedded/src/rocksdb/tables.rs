@@ -3,12 +3,12 @@
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 
 use kvstore_storage::{EngineError, MemoryPlan, OpenError};
-use rocksdb::{DB, DBPinnableSlice, ErrorKind, ReadOptions, ReadTier, Snapshot, WriteBatch, checkpoint::Checkpoint};
+use rocksdb::{DB, DBPinnableSlice, Error, ErrorKind, ReadOptions, ReadTier, Snapshot, WriteBatch, checkpoint::Checkpoint};
 
 use super::{
     backpressure::{self, CompactionDebt},
     damage::{Damage, table_in},
-    errors::{open_error, read_error, write_error},
+    errors::{is_damage, open_error, read_error, write_error},
     families::{self, BLOB_BYTES, ENTRIES, FAMILIES, VALUES, families, family, of_table, property, property_sum},
     files::{check_blob_files, check_is_whole, holds_data},
     format_1,
@@ -32,7 +32,18 @@ pub(crate) struct RocksTables {
     pub(super) db: DB,
     resources: Arc<Resources>,
     damage: Damage,
+    owner: Owner,
     compaction_debt: CompactionDebt,
+}
+
+impl RocksTables {
+    /// A single node goes on writing beside a block that can't be read. A member of a cluster leaves that to nodes that are whole.
+    fn read_error(&self, error: Error) -> EngineError {
+        if self.owner == Owner::Cluster && is_damage(&error) {
+            self.damage.note(&error);
+        }
+        read_error(error)
+    }
 }
 
 impl Tables for RocksTables {
@@ -57,14 +68,14 @@ impl Tables for RocksTables {
         if may_have_format_1 {
             format_1::convert(&db, path, directory, &resources, &damage)?;
         }
-        Ok(Self { db, resources, damage, compaction_debt: CompactionDebt::default() })
+        Ok(Self { db, resources, damage, owner: directory.owner(), compaction_debt: CompactionDebt::default() })
     }
 
     fn open_read_only(path: &Path, memory_mb: u64) -> Result<Self, OpenError> {
         check_is_whole(path)?;
         let resources = Arc::new(Resources::new(MemoryPlan::from_mb(memory_mb), TableFiles::default()).map_err(open_error)?);
         let db = DB::open_cf_descriptors_read_only(&resources.options, path, resources.families(), false).map_err(open_error)?;
-        Ok(Self { db, resources, damage: Damage::default(), compaction_debt: CompactionDebt::default() })
+        Ok(Self { db, resources, damage: Damage::default(), owner: Owner::Node, compaction_debt: CompactionDebt::default() })
     }
 
     fn snapshot(&self) -> Snapshot<'_> {
@@ -78,7 +89,9 @@ impl Tables for RocksTables {
         snapshot: Option<&Self::Snapshot<'_>>,
         mode: ReadMode,
     ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
-        self.db.get_pinned_cf_opt(family(&self.db, of_table(table, FAMILIES))?, key, &read_options(snapshot, mode)).map_err(read_error)
+        self.db
+            .get_pinned_cf_opt(family(&self.db, of_table(table, FAMILIES))?, key, &read_options(snapshot, mode))
+            .map_err(|error| self.read_error(error))
     }
 
     fn scan<B>(
@@ -111,7 +124,7 @@ impl Tables for RocksTables {
             if reverse { cursor.prev() } else { cursor.next() }
         }
         // The end of the span, or a failed read.
-        cursor.status().map(|()| None).map_err(read_error)
+        cursor.status().map(|()| None).map_err(|error| self.read_error(error))
     }
 
     fn write(&self, changes: &WriteSet) -> Result<(), EngineError> {
@@ -131,7 +144,7 @@ impl Tables for RocksTables {
     fn get_flushed(&self, table: Table, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
-        self.db.get_pinned_cf_opt(family(&self.db, of_table(table, FAMILIES))?, key, &options).map_err(read_error)
+        self.db.get_pinned_cf_opt(family(&self.db, of_table(table, FAMILIES))?, key, &options).map_err(|error| self.read_error(error))
     }
 
     fn checkpoint(&self, path: &Path) -> Result<(), EngineError> {

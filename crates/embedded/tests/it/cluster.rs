@@ -71,8 +71,14 @@ pub(crate) fn open_node(
     connect: Connect,
     url: &str,
 ) -> Result<Arc<dyn Store>, OpenError> {
-    let membership =
-        Membership { nodes: NODES.map(str::to_owned).to_vec(), secret: "of all three".into(), secret_also: None, objection: None, connect };
+    let membership = Membership {
+        nodes: NODES.map(str::to_owned).to_vec(),
+        secret: "of all three".into(),
+        secret_also: None,
+        objection: None,
+        listener_problem: None,
+        connect,
+    };
     let (store, accept) = open_cluster(config, clock, membership)?;
     pipes.listen(url, accept);
     Ok(store)

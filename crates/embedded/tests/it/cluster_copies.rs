@@ -3,6 +3,7 @@
 use std::{fs, os::unix::fs::FileExt as _, sync::Arc, time::Duration};
 
 use kvstore_storage::{MembershipChange, StoreState};
+use kvstore_types::{Consistency, Key, Projection};
 use tokio::task::JoinSet;
 
 use crate::{
@@ -105,13 +106,32 @@ async fn a_leader_with_a_rotten_table_gives_no_copy_and_says_that_it_is_damaged(
     let mut rig = Rig::empty();
     // A single table: no compaction meets the damage first.
     begin_with(&rig, [("cold".to_owned(), value(0))].into_iter()).await;
-    let files = fs::read_dir(rig.data(0).join("db-000001")).expect("a database").flatten().map(|file| file.path());
-    let blob = files.filter(|path| path.extension().is_some_and(|extension| extension == "blob")).min().expect("a file of large values");
-    fs::File::options().write(true).open(blob).and_then(|file| file.write_all_at(b"~", 500_000)).expect("writable");
+    damage_large_value(&rig);
     let _adding = add_second(&mut rig, &Valve::new(Flow::Open)).await;
     let has_a_copy = || names(&rig.data(1), "db-") != ["db-000001"];
     until("the copy is verified or installed", async || has_a_copy() || rig.node(0).status().state == StoreState::Damaged).await;
     assert!(!has_a_copy(), "the new node has installed it");
+}
+
+/// It kept the lead and called itself healthy, while no node could write that key.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_reads_damage_says_that_it_is_damaged() {
+    let mut rig = Rig::empty();
+    begin_with(&rig, [("cold".to_owned(), value(0))].into_iter()).await;
+    damage_large_value(&rig);
+    rig.start_with(0, alone).await;
+    let key = Key::new("cold").expect("a key");
+    until("a read has met the damage", async || {
+        rig.node(0).read(&key, Projection::Full, Consistency::Linearizable).await.expect_err("it is damaged");
+        rig.node(0).status().state == StoreState::Damaged
+    })
+    .await;
+}
+
+fn damage_large_value(rig: &Rig) {
+    let files = fs::read_dir(rig.data(0).join("db-000001")).expect("a database").flatten().map(|file| file.path());
+    let blob = files.filter(|path| path.extension().is_some_and(|extension| extension == "blob")).min().expect("a file of large values");
+    fs::File::options().write(true).open(blob).and_then(|file| file.write_all_at(b"~", 500_000)).expect("writable");
 }
 
 #[tokio::test(flavor = "multi_thread")]

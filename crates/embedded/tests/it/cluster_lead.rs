@@ -36,6 +36,19 @@ async fn led_by_a_node(launch: impl Fn(&mut Launch)) -> (Rig, usize) {
     (rig, node)
 }
 
+/// The connections between the nodes outlasted its certificate, so all called it healthy, and it kept the lead.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_certificate_has_expired_says_so_and_hands_the_lead_over() {
+    let expired = |launch: &mut Launch| launch.membership.listener_problem = Some(Arc::new(|| Some("it has expired".to_owned())));
+    let (rig, node) = led_by_a_node(expired).await;
+    until("another node leads, and names the cause", async || {
+        let leader = rig.leader().await;
+        let problem = rig.cluster(leader).nodes.into_iter().find(|seen| seen.id == rig.id(node)).and_then(|seen| seen.problem);
+        leader != node && problem.is_some_and(|problem| problem.contains("it has expired"))
+    })
+    .await;
+}
+
 /// All writes of the cluster got 507 for as long as it led.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_room_hands_the_lead_over() {

@@ -92,7 +92,8 @@ impl Rig {
 
     pub(crate) async fn try_start(&mut self, node: usize, change: impl FnOnce(&mut Launch)) -> Result<(), OpenError> {
         let (nodes, connect) = (NODES.map(str::to_owned).to_vec(), self.pipes.connect());
-        let membership = Membership { nodes, secret: "of all three".into(), secret_also: None, objection: None, connect };
+        let membership =
+            Membership { nodes, secret: "of all three".into(), secret_also: None, objection: None, listener_problem: None, connect };
         let mut launch = Launch { config: self.config(node), membership, clock: Arc::new(SystemClock::default()), url: url(node) };
         change(&mut launch);
         let (store, accept) = once_free(|| open_cluster(&launch.config, Arc::clone(&launch.clock), launch.membership.clone())).await?;

@@ -62,8 +62,14 @@ async fn open(set: &Path, directories: &[PathBuf], clock: Arc<dyn Clock>) -> Vec
     });
     let mut stores = Vec::new();
     for (directory, url) in directories.iter().zip(&urls) {
-        let membership =
-            Membership { nodes: urls.clone(), secret: String::new(), secret_also: None, objection: None, connect: Arc::clone(&connect) };
+        let membership = Membership {
+            nodes: urls.clone(),
+            secret: String::new(),
+            secret_also: None,
+            objection: None,
+            listener_problem: None,
+            connect: Arc::clone(&connect),
+        };
         let (store, accept) = open_cluster(&EmbeddedConfig::new(directory), Arc::clone(&clock), membership).expect("a node");
         listeners.lock().insert(url.clone(), accept);
         stores.push(store);
