@@ -102,7 +102,7 @@ impl<E: Replica> Member<E> {
         self.contacts.last_round().iter().find_map(|answer| {
             let own = answer.peer(self.id)?;
             Some(format!(
-                "node {:016x} can't connect to this one at {} ({}); check its certificate and firewall, or with a new address run `kvstore cluster add NEW_URL`",
+                "node {:016x} can't connect to this one at {} ({}); check its certificate and the firewalls of both, or with a new address run `kvstore cluster add NEW_URL`",
                 answer.id,
                 own.url,
                 own.dial_error.as_ref()?
