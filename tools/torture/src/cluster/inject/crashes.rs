@@ -58,13 +58,19 @@ pub(super) async fn restart(deployment: &mut Deployment, node: usize) -> anyhow:
 /// The entries of the deleted file must be in tables by then.
 pub(super) async fn kill_after_purge(deployment: &mut Deployment, node: usize) -> anyhow::Result<()> {
     let all = deployment.all();
-    let filled = ballast::fill_log_file(deployment, &all, &[node]).await?;
-    let deadline = Instant::now() + PURGE_WAIT;
-    while filled.iter().any(|file| file.exists()) && Instant::now() < deadline {
-        tokio::time::sleep(STILL).await;
+    let mut closed = ballast::fill_log_file(deployment, &all, &[node]).await?;
+    // Ballast is flushed at once. A start closes a file too, and that one ends with small entries.
+    for _ in 0..2 {
+        let deadline = Instant::now() + PURGE_WAIT;
+        while closed.iter().any(|file| file.exists()) && Instant::now() < deadline {
+            tokio::time::sleep(STILL).await;
+        }
+        deployment.put(&all, "probe", &"small".into()).await?;
+        deployment.kill_nodes(&all).await?;
+        closed = deployment.node(node)?.files.log_files();
+        deployment.start_nodes(&all).await?;
     }
-    deployment.kill_nodes(&all).await?;
-    deployment.start_nodes(&all).await
+    Ok(())
 }
 
 /// A machine without power answers nothing, so the processes stand still before their disks are shut down.
