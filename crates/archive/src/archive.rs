@@ -1,17 +1,26 @@
-//! `Archive`: the requests to a place, in the archive's own terms. Each one is counted; none is repeated here.
+//! `Archive`: the requests to a place, in the archive's own terms. Each one is counted. Reads may be repeated here; the archiver repeats its own steps.
 
-use std::{collections::HashMap, fs, ops::Range, sync::Arc};
+use std::{
+    collections::HashMap,
+    fs,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Instant,
+};
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use kvstore_storage::LogRecord;
 use kvstore_types::Timestamp;
-use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _, path::Path};
+use object_store::{GetResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _, path::Path};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     error::ArchiveError,
-    limits::{DOWNLOADS_IN_FLIGHT, PART_BYTES},
+    limits::{DOWNLOADS_IN_FLIGHT, PART_BYTES, READ_RETRY_MAX, READ_RETRY_WAIT},
     log_object,
     object::{FOLDERS, Object, Parsed, is_store},
     snapshot_list::{FILES, ListedFile, SnapshotList, is_hash},
@@ -24,6 +33,9 @@ pub(crate) const REQUESTS_METRIC: &str = "kvstore_archive_requests_total";
 pub struct Archive {
     objects: Arc<dyn ObjectStore>,
     place: Arc<str>,
+    /// Whether a read that failed so is repeated.
+    is_transient: fn(&object_store::Error) -> bool,
+    has_answered: Arc<AtomicBool>,
 }
 
 /// The files in a place, by their BLAKE3.
@@ -62,7 +74,13 @@ impl Archive {
     /// `place` is how messages name it, and how a start knows it again.
     #[must_use]
     pub fn new(objects: Arc<dyn ObjectStore>, place: &str) -> Self {
-        Self { objects, place: place.into() }
+        Self { objects, place: place.into(), is_transient: |_| false, has_answered: Arc::default() }
+    }
+
+    /// The same for a restore or a check, which takes long: once the storage has answered, a read that fails so is repeated for a while.
+    #[must_use]
+    pub fn retrying(self, is_transient: fn(&object_store::Error) -> bool) -> Self {
+        Self { is_transient, ..self }
     }
 
     pub(crate) fn place(&self) -> &str {
@@ -71,7 +89,14 @@ impl Archive {
 
     /// All objects but files. Folders that are no store's are not looked into.
     pub(crate) async fn list(&self) -> Result<Vec<Object>, ArchiveError> {
-        count("list");
+        self.read("list", || self.list_once()).await
+    }
+
+    pub(crate) async fn list_files(&self) -> Result<StoredFiles, ArchiveError> {
+        self.read("list", || self.list_files_once()).await
+    }
+
+    async fn list_once(&self) -> Result<Vec<Object>, ArchiveError> {
         let mut objects = Vec::new();
         for folder in self.objects.list_with_delimiter(None).await?.common_prefixes.iter().filter(|folder| is_store(folder.as_ref())) {
             count("list");
@@ -87,8 +112,7 @@ impl Archive {
         Ok(objects)
     }
 
-    pub(crate) async fn list_files(&self) -> Result<StoredFiles, ArchiveError> {
-        count("list");
+    async fn list_files_once(&self) -> Result<StoredFiles, ArchiveError> {
         let (folder, mut files) = (Path::from(FILES), StoredFiles::default());
         let mut listing = self.objects.list(Some(&folder));
         while let Some(meta) = listing.try_next().await? {
@@ -145,19 +169,44 @@ impl Archive {
 
     /// All parts of these files, in their order; several are downloaded at one time. [`parts`] says which belong to a file.
     pub(crate) fn read_files(&self, files: Vec<ListedFile>) -> impl Stream<Item = Result<Bytes, ArchiveError>> + use<> {
-        let objects = Arc::clone(&self.objects);
+        let archive = self.clone();
         let ranges = files.into_iter().flat_map(|file| parts(file.bytes).map(move |range| (file.clone(), range)));
         in_order(ranges.map(move |(file, range)| {
-            let objects = Arc::clone(&objects);
-            count("get");
-            async move { objects.get_range(&file.path().into(), range).await.map_err(|error| missing(error, file.label())) }
+            let archive = archive.clone();
+            async move {
+                let path = file.path().into();
+                let get = || archive.objects.get_range(&path, range.clone()).map_err(|error| missing(error, file.label()));
+                archive.read("get", get).await
+            }
         }))
     }
 
     async fn get(&self, object: &Object) -> Result<Bytes, ArchiveError> {
-        count("get");
-        let read = async { self.objects.get(&object.to_string().into()).await?.bytes().await };
-        read.await.map_err(|error| missing(error, object.to_string()))
+        let path = object.to_string().into();
+        self.read("get", || self.objects.get(&path).and_then(GetResult::bytes).map_err(|error| missing(error, path.to_string()))).await
+    }
+
+    async fn read<T, F>(&self, operation: &'static str, request: impl Fn() -> F) -> Result<T, ArchiveError>
+    where
+        F: Future<Output = Result<T, ArchiveError>>,
+    {
+        let mut failed = None;
+        loop {
+            count(operation);
+            match request().await {
+                Err(ArchiveError::Storage(error)) => {
+                    let has_time = failed.get_or_insert_with(Instant::now).elapsed() < READ_RETRY_MAX;
+                    if !(has_time && (self.is_transient)(&error) && self.has_answered.load(Ordering::Relaxed)) {
+                        return Err(error.into());
+                    }
+                }
+                answer => {
+                    self.has_answered.store(true, Ordering::Relaxed);
+                    return answer;
+                }
+            }
+            tokio::time::sleep(READ_RETRY_WAIT).await;
+        }
     }
 }
 

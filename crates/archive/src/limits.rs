@@ -12,6 +12,9 @@ pub(crate) const PART_BYTES: u64 = 8 << 20;
 pub(crate) const PARTS_IN_FLIGHT: usize = 2;
 /// Downloads of a restore or a check at one time.
 pub(crate) const DOWNLOADS_IN_FLIGHT: usize = 16;
+/// For how long such a download is repeated while the storage is away, and the wait between two attempts.
+pub(crate) const READ_RETRY_MAX: Duration = Duration::from_secs(60);
+pub(crate) const READ_RETRY_WAIT: Duration = Duration::from_millis(500);
 /// How fast a snapshot is read for its check and its hashes.
 pub(crate) const READ_BYTES_PER_SECOND: u64 = 64 << 20;
 /// How fast its files are uploaded: answers need the network too.

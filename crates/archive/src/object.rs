@@ -97,6 +97,11 @@ impl Object {
         if self.is_log() { self.after() + 1 } else { self.last.number }
     }
 
+    /// Its first revision, and its earliest time.
+    pub(crate) const fn lowest(&self) -> Position {
+        if let Kind::Log { lowest, .. } = self.kind { lowest } else { self.position }
+    }
+
     /// Whether it shows that the archive has come up to this record.
     pub(crate) const fn has(&self, record: RecordId) -> bool {
         self.last.run == record.run && self.first() <= record.number && record.number <= self.last.number

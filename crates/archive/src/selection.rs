@@ -13,7 +13,7 @@ use kvstore_types::{Revision, Timestamp};
 
 use crate::{
     history::{History, HistoryId},
-    object::{Kind, Object},
+    object::Object,
     span::time_text,
 };
 
@@ -140,8 +140,7 @@ fn last_at<'a>(history: &'a History<'a>, at: Moment, positions: &Positions) -> R
     let mut found: Option<Target<'a>> = None;
     for object in history.objects().rev() {
         let last = history.last_of(object);
-        let lowest = if let Kind::Log { lowest, .. } = object.kind { lowest } else { object.position };
-        if at.distance(lowest) < 0 || found.is_some_and(|found| found.record.number >= last.number) {
+        if at.distance(object.lowest()) < 0 || found.is_some_and(|found| found.record.number >= last.number) {
             continue;
         }
         let within = if last == object.last && at.distance(object.position) >= 0 {

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use kvstore_archive::{Archive, Archiver, ArchiverOptions};
-use kvstore_objects::Place;
+use kvstore_objects::{Fault, Place};
 use kvstore_storage::{BackupDir, Budget, Store, SystemClock, lies_within};
 
 use crate::{
@@ -12,8 +12,12 @@ use crate::{
     settings::{Settings, object_access},
 };
 
-/// The archive at a place. Sends no request.
-pub(crate) fn open(place: &Place) -> Result<Archive, Fatal> {
+/// The archive at a place, for a restore or a check. Sends no request.
+pub(crate) fn to_read(place: &Place) -> Result<Archive, Fatal> {
+    Ok(open(place)?.retrying(|error| kvstore_objects::fault(error) == Fault::Unreachable))
+}
+
+fn open(place: &Place) -> Result<Archive, Fatal> {
     // A relative directory is another one for a server that is started elsewhere.
     let absolute = place.directory().and_then(|dir| std::path::absolute(dir).ok()).map(|dir| Place::from(&*dir));
     let place = absolute.as_ref().unwrap_or(place);

@@ -206,7 +206,7 @@ pub(crate) struct Settings {
     backup_keep: Option<usize>,
 
     /// Archive continuously to `s3://BUCKET/PATH`, or to a directory that is there; one place for one store [default: no archive]
-    #[arg(long, env = "KVSTORE_ARCHIVE", hide_env_values = true, value_name = "PLACE")]
+    #[arg(long, env = "KVSTORE_ARCHIVE", value_name = "PLACE")]
     archive: Option<String>,
 
     /// How far the archive may be behind: seconds, or a number with m or h behind it [default: 10s]

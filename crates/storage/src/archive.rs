@@ -63,7 +63,7 @@ pub trait ArchiveSource: Send + Sync {
     /// Bytes that were appended to the log since it was opened.
     fn written_bytes(&self) -> u64;
 
-    /// Records of this store that an archive may have: the last one noted, and those that a start or a restore went on from.
+    /// Records of this store that an archive may have: first the last one noted, then those that a start or a restore went on from.
     fn resume_points(&self) -> Vec<RecordId>;
 
     /// The applied records of one run that follow a record, until they have `bytes_max`. None at the end of the log.

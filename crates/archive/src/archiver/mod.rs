@@ -125,8 +125,6 @@ enum SessionEnd {
 
 async fn session(context: &Arc<Context>, store: Arc<str>) -> SessionEnd {
     *context.status.lock() = Status::of_session();
-    // What this node lacked as a follower is found out below.
-    context.source.hold_after(context.source.resume_points().iter().map(|point| point.number).min().unwrap_or_default());
     let cancel = context.abort.child_token();
     let work = async {
         let cursor = cancel.run_until_cancelled(resume(context, &store)).await?;

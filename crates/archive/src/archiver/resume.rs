@@ -1,9 +1,14 @@
 //! The beginning of a session: from which record the log goes on. The archive is believed, not the store's note: objects may have been deleted,
 //! another node may have written them, and the data directory may be an older copy.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use kvstore_storage::{ArchiveSource, EngineError, Position, RecordId};
+use kvstore_types::Timestamp;
 
 use super::{backoff::Backoff, context::Context, survey::Survey};
 use crate::{archive::Archive, error::ArchiveError, object::Object, span::time_text};
@@ -11,8 +16,17 @@ use crate::{archive::Archive, error::ArchiveError, object::Object, span::time_te
 /// The last archived record, and the position after it.
 pub(super) type Cursor = (RecordId, Position);
 
+/// Log that is read to find the time of the first write in it.
+const FIRST_WRITE_BYTES_MAX: u64 = 4 << 10;
+
 /// Lists the archive until that succeeds.
 pub(super) async fn resume(context: &Context, store: &str) -> Cursor {
+    // Until the storage answers, the store's note is all there is to go by.
+    let points = context.source.resume_points();
+    context.source.hold_after(points.iter().map(|point| point.number).min().unwrap_or_default());
+    if let Some(time) = points.first().and_then(|noted| first_write_after(context, *noted).ok()?) {
+        context.status.lock().caught_up = Some(instant_of(context, time));
+    }
     let mut backoff = Backoff::default();
     loop {
         match attempt(context, store).await {
@@ -34,11 +48,30 @@ async fn attempt(context: &Context, store: &str) -> Result<Cursor, ArchiveError>
     let survey = Survey::read(archive, objects).await?;
     let cursor = find_cursor(&survey.objects, store, source)?;
     source.hold_after(cursor.0.number);
+    // A start must not set the lag back, or a server that restarts often would never raise the alert.
+    let lacks_since = first_write_after(context, cursor.0).unwrap_or(Some(cursor.1.stamp));
     let mut status = context.status.lock();
+    status.caught_up = Some(lacks_since.map_or_else(Instant::now, |time| instant_of(context, time)));
     (status.archived, status.log_problem) = (Some(cursor.0), None);
     survey.assess(cursor.0, &mut status);
+    if let Some(time) = survey.restorable_until(cursor.0).filter(|_| status.base.is_none()) {
+        status.baseless_since = Some(instant_of(context, time));
+    }
     tracing::info!(place = archive.place(), store, record = cursor.0.number, "the archive goes on");
     Ok(cursor)
+}
+
+fn first_write_after(context: &Context, record: RecordId) -> Result<Option<Timestamp>, EngineError> {
+    let records = context.source.read_after(record, FIRST_WRITE_BYTES_MAX)?;
+    Ok(records.iter().find_map(|record| Some(record.position?.stamp)))
+}
+
+/// A store time as an instant that is not in the future.
+fn instant_of(context: &Context, time: Timestamp) -> Instant {
+    let micros = context.options.clock.now().as_micros().saturating_sub(time.as_micros());
+    // A store without a write has no time.
+    let age = Duration::from_micros(if time == Timestamp::ZERO { 0 } else { micros.try_into().unwrap_or_default() });
+    Instant::now().checked_sub(age).unwrap_or_else(Instant::now)
 }
 
 /// Refuses a place that has objects, and none of this store or of one that it was made from.

@@ -14,7 +14,9 @@ const LAST_SNAPSHOT: &str = "kvstore_archive_last_snapshot_timestamp_seconds";
 
 #[derive(Default)]
 pub(super) struct Status {
-    /// When the log was last seen to be all archived, or the session began. `None` between sessions.
+    /// `None` between sessions.
+    began: Option<Instant>,
+    /// The archive has all log that was written before this.
     pub(super) caught_up: Option<Instant>,
     /// The last archived record; `None` until the archive was listed.
     pub(super) archived: Option<RecordId>,
@@ -50,7 +52,7 @@ pub(super) struct Base {
 
 impl Status {
     pub(super) fn of_session() -> Self {
-        Self { caught_up: Some(Instant::now()), ..Self::default() }
+        Self { began: Some(Instant::now()), caught_up: Some(Instant::now()), ..Self::default() }
     }
 
     pub(super) fn set_base(&mut self, base: Option<Base>) {
@@ -60,7 +62,7 @@ impl Status {
 
     /// `end`: the last record of the store.
     pub(super) fn health(&self, end: u64, every: Duration) -> Option<ArchiveHealth> {
-        let caught_up = self.caught_up?;
+        let (began, caught_up) = self.began.zip(self.caught_up)?;
         let lag = self.archived.is_none_or(|archived| archived.number < end).then(|| caught_up.elapsed());
         let behind = self.baseless_since.map(|since| since.elapsed()).max(lag).map(|behind| behind.max(Duration::from_nanos(1)));
         let base = match (&self.base, self.archived) {
@@ -71,7 +73,7 @@ impl Status {
             }
             (None, _) => Some("nothing can be restored until the first snapshot is whole"),
         };
-        let is_slow = self.log_problem.is_none() && lag.is_some_and(|lag| lag > every + LAG_MAX);
+        let is_slow = self.log_problem.is_none() && lag.is_some_and(|lag| lag.min(began.elapsed()) > every + LAG_MAX);
         let slow = is_slow.then_some("uploads do not keep up: the storage is slow, or does not answer");
         let rival = self.rival.as_ref().filter(|(_, until)| Instant::now() < *until).map(|(text, _)| text.as_str());
         let snapshot_problem = self.snapshot_problem.as_deref().filter(|_| self.snapshot_problem != self.log_problem);

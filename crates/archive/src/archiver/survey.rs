@@ -6,6 +6,7 @@ use std::{
 };
 
 use kvstore_storage::RecordId;
+use kvstore_types::Timestamp;
 
 use super::{
     context::Context,
@@ -19,6 +20,7 @@ use crate::{
     object::Object,
     retention::{Keeper, expired, rival},
     snapshot_list::{FILES, SnapshotList},
+    span::spans,
 };
 
 pub(super) struct Survey {
@@ -109,6 +111,14 @@ impl Survey {
             );
             (text, Instant::now() + DAY)
         });
+    }
+
+    /// Up to when the history with this record can be restored; where not at all, when it began.
+    pub(super) fn restorable_until(&self, record: RecordId) -> Option<Timestamp> {
+        let histories = histories(&self.objects);
+        let own = histories.iter().find(|history| history.contains(record))?;
+        let last = spans(&own.retaining(|object| self.fault(object).is_none())).pop().map(|span| span.to);
+        Some(last.or_else(|| own.objects().next().map(Object::lowest))?.stamp)
     }
 
     /// Why a snapshot can't be restored.

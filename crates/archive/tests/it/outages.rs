@@ -1,13 +1,13 @@
 //! A storage that is away or full: the log is held within its limits, and what is given up is reported.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use kvstore_archive::ArchiveError;
 use kvstore_embedded::EmbeddedConfig;
 use kvstore_storage::Clock as _;
 
 use crate::{
-    rig::{DEADLINE, Rig, checked, until},
+    rig::{DAY, DEADLINE, Rig, checked, until},
     storage::Fate,
 };
 
@@ -39,6 +39,52 @@ async fn a_start_purges_nothing_that_is_not_archived() {
     assert!(node.stop(DEADLINE).await);
     let _node = rig.start("data").await;
     until("what is archived is purged", || rig.log_files("data") == 1).await;
+}
+
+/// Each start set it to 0, so a server that restarted often never raised the alert.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lag_is_counted_from_the_first_missing_write_also_after_a_start() {
+    let rig = Rig::new();
+    restart_during_an_outage(&rig).await;
+    rig.clock.advance(DAY / 2);
+    let node = rig.start("data").await;
+    node.reports("the storage refuses").await;
+    assert!(node.health().behind > DAY / 2, "by the note alone");
+    rig.storage.decide(|operation, _| if operation == "put" { Fate::Refused } else { Fate::Served });
+    until("the archive is listed", || node.health().restorable_since.is_some()).await;
+    assert!(node.health().behind > DAY / 2, "by the listing");
+    assert!(!node.stop(Duration::ZERO).await);
+
+    // The log is all archived, after a gap that no snapshot has closed.
+    drop(rig.open(&EmbeddedConfig { archive_hold_bytes: None, ..rig.config("data") }).await);
+    until("the log is purged", || rig.log_files("data") == 1).await;
+    rig.storage.decide(|operation, path| if operation == "put" && path.contains("/snapshots/") { Fate::Refused } else { Fate::Served });
+    for _ in 0..2 {
+        let node = rig.start("data").await;
+        until("the gap is marked", || {
+            !rig.storage.paths("/gaps/").is_empty() && node.health().problem.is_some_and(|problem| problem.contains("refuses"))
+        })
+        .await;
+        assert!(node.health().behind > DAY / 2, "{:?}", node.health());
+        assert!(!node.stop(Duration::ZERO).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_outlasts_a_short_outage_and_does_not_wait_for_a_storage_that_never_answered() {
+    let rig = Rig::new();
+    let node = rig.start("data").await;
+    node.put("k", "v").await;
+    let last = node.state().await;
+    assert!(node.stop(DEADLINE).await);
+    let mut seen = HashSet::new();
+    rig.storage
+        .decide(move |operation, path| if operation == "get" && seen.insert(path.to_owned()) { Fate::Refused } else { Fate::Served });
+    assert_eq!(rig.restored().await, last);
+    rig.storage.set(Fate::Refused);
+    rig.storage.take_requests();
+    assert!(matches!(rig.restored_from(&rig.storage, None).await, Err(ArchiveError::Storage(_))));
+    assert_eq!(rig.storage.take_requests().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

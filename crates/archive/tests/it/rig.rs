@@ -108,7 +108,8 @@ impl Rig {
     /// Restores into a directory. Gives the faults that it did without.
     pub(crate) async fn restore_into(&self, storage: &Storage, name: &str, at: Option<Moment>) -> Result<Vec<String>, ArchiveError> {
         let open = || Ok::<_, ArchiveError>(begin_restore(&self.path(name)).expect("a new directory"));
-        let restored = restore(&archive(storage), (Wanted { at, history: None }, self.clock.now()), open, &mut |_| {}).await?;
+        let restored =
+            restore(&archive(storage).retrying(|_| true), (Wanted { at, history: None }, self.clock.now()), open, &mut |_| {}).await?;
         restored.sink.finish(&restored.store, restored.record, restored.position).expect("a data directory");
         Ok(restored.faults)
     }

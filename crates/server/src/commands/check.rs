@@ -93,7 +93,7 @@ impl Check {
 
 /// An archive: all its objects, and what can be restored from them.
 async fn check_archive(place: &Place, mut observer: Observer, started: Instant) -> anyhow::Result<Exit> {
-    let checked = kvstore_archive::check(&archive::open(place)?, &mut observer).await;
+    let checked = kvstore_archive::check(&archive::to_read(place)?, &mut observer).await;
     observer.progress.end(observer.reached);
     if let Some(error) = observer.failed {
         return Err(error.into());

@@ -112,7 +112,7 @@ impl Restore {
     }
 
     async fn archive(&self, place: &Place) -> anyhow::Result<Exit> {
-        let archive = archive::open(place)?;
+        let archive = archive::to_read(place)?;
         let wanted = (Wanted { at: self.at, history: self.history }, SystemClock::default().wall());
         let mut progress = Progress::start(self.progress, Items::Nothing, Total::Unknown, Amount::default());
         let mut copied = Amount::default();

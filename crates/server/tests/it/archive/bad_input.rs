@@ -5,6 +5,9 @@ use std::{fs, path::Path};
 use super::{Site, caught_up, entries, health, put, says};
 use crate::running::{Server, eventually, expect_exit, kvstore, run, text};
 
+/// The last bytes of a table of RocksDB.
+const TABLE_MAGIC: u64 = 0x88e2_41b7_85f4_cff7;
+
 /// The message of a start that is refused.
 #[track_caller]
 fn refused_start(site: &Site, data: &str, arguments: &[&str]) -> String {
@@ -149,7 +152,7 @@ fn a_flipped_byte_in_a_table_in_the_log_or_in_a_list_is_found() {
     put(&server, "k", "in the second object");
     server.stop();
 
-    let is_table = |path: &&std::path::PathBuf| fs::read(path).expect("a file").windows(8).any(|bytes| bytes == b"rocksdb.");
+    let is_table = |path: &&std::path::PathBuf| fs::read(path).expect("a file").ends_with(&TABLE_MAGIC.to_le_bytes());
     let table = site.objects("files").iter().find(is_table).cloned();
     for object in [table, site.objects("snapshots").pop(), site.objects("log").pop()].map(|object| object.expect("an object")) {
         let (sound, name) = (fs::read(&object).expect("a file"), object.file_name().expect("a name").to_string_lossy());

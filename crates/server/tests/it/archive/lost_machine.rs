@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use serde_json::Value;
 
-use super::{Site, caught_up, entries, health, put, says};
+use super::{DRAIN_MS, Site, caught_up, entries, health, put, says};
 use crate::running::{Server, eventually, expect_exit, kvstore, run, text};
 
 #[test]
@@ -47,7 +47,8 @@ fn a_lost_store_comes_back_whole_and_as_it_was_before_a_mistake() {
 fn the_last_writes_before_a_stop_are_archived() {
     let site = Site::new();
     // Nothing but the stop uploads the second write, and nothing is waited for: not even the first snapshot.
-    let server = Server::start(Path::new(&site.path("data")), &["--archive", &site.place(), "--archive-every", "1h"]);
+    let server =
+        Server::start(Path::new(&site.path("data")), &["--archive", &site.place(), "--archive-every", "1h", "--drain-ms", DRAIN_MS]);
     put(&server, "first", "1");
     put(&server, "second", "2");
     let last = entries(&server);

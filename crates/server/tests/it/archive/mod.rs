@@ -15,6 +15,9 @@ use tempfile::TempDir;
 
 use crate::running::{Server, eventually, expect_exit, kvstore, run, text};
 
+/// Time for the last upload on a loaded machine.
+const DRAIN_MS: &str = "50000";
+
 /// A place, and data directories beside it.
 pub(crate) struct Site(TempDir);
 
@@ -35,7 +38,8 @@ impl Site {
 
     /// Starts a server with the archive, and waits until that has all.
     pub(crate) fn serve(&self, data: &str) -> Server {
-        let server = Server::start(Path::new(&self.path(data)), &["--archive", &self.place(), "--archive-every", "1"]);
+        let server =
+            Server::start(Path::new(&self.path(data)), &["--archive", &self.place(), "--archive-every", "1", "--drain-ms", DRAIN_MS]);
         caught_up(&server);
         server
     }

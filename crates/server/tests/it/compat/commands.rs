@@ -13,8 +13,9 @@ use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
 use super::{
-    FIRST_TOKEN,
+    FIRST_TOKEN, archive,
     difference::{json, shown},
+    kept,
     recording::{Line, compare},
 };
 use crate::{
@@ -138,6 +139,14 @@ fn commands_of_november_end_as_then() {
 #[test]
 fn commands_of_december_end_as_then() {
     commands_end_as("commands/2026-12-21.ndjson", Vec::new());
+}
+
+/// `$PLACE` is the first kept archive.
+#[test]
+fn commands_for_archives_end_as_then() {
+    let dir = TempDir::new().expect("a directory");
+    archive::unpack(&kept("stored/archive-0.1.0/place.tar.zst"), dir.path());
+    commands_end_as("commands/2026-12-25-archive.ndjson", vec![("PLACE", dir.path().join("place").display().to_string())]);
 }
 
 /// `$KVSTORE_URL`, `$SECOND` and `$THIRD` are a cluster with a token, `$FOURTH` and `$FIFTH` empty nodes, and `$STOPPED` is a single node's data.
