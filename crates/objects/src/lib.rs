@@ -18,13 +18,13 @@ pub use access::Access;
 pub use failure::{Fault, fault, message};
 pub use place::{Place, PlaceError};
 
-/// The objects at a place, named from its path on. Sends no request.
+/// The objects at a place, named from its path on. It does not touch the place, so that a server can start while that is away.
 ///
 /// An operation fails with `NotFound` where the place is there and the object is not. Every other error is `Generic`, and its source
 /// is a sentence for the operator: see [`message`] and [`fault`].
 ///
 /// # Errors
-/// The directory is not there, or the variables can't be used.
+/// The variables can't be used.
 pub fn open(place: &Place, access: &Access) -> Result<Arc<dyn ObjectStore>, PlaceError> {
     Ok(match &place.0 {
         Location::Directory(root) => Arc::new(directory::Directory::open(root)?),

@@ -28,13 +28,8 @@ pub(super) struct Files {
 
 impl Files {
     pub(super) fn open(root: &FilePath) -> Result<Self, PlaceError> {
-        let shown = root.display();
-        match std::path::absolute(root).and_then(|root| Ok((fs::metadata(&root)?, root))) {
-            Ok((metadata, root)) if metadata.is_dir() => Ok(Self { root }),
-            Ok(_) => Err(PlaceError::new(format!("{shown} is not a directory"))),
-            Err(error) if error.kind() == ErrorKind::NotFound => Err(PlaceError::new(absent(root))),
-            Err(error) => Err(PlaceError::new(format!("can't open {shown}: {error}"))),
-        }
+        let root = std::path::absolute(root).map_err(|error| PlaceError::new(format!("can't find {}: {error}", root.display())))?;
+        Ok(Self { root })
     }
 
     pub(super) fn root(&self) -> &FilePath {
@@ -124,7 +119,9 @@ impl Files {
     pub(super) fn failure(&self, action: &str, error: &io::Error) -> Error {
         let root = self.root.display();
         let (fault, message) = match error.kind() {
-            ErrorKind::NotFound if !self.root.exists() => (Fault::Wrong, absent(&self.root)),
+            ErrorKind::NotFound | ErrorKind::NotADirectory if !self.root.is_dir() => {
+                (Fault::Wrong, format!("there is no directory {root}; make or mount it, or correct its name"))
+            }
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
                 (Fault::Unreachable, format!("{root} is full; make room there, or shorten --archive-keep"))
             }
@@ -192,8 +189,4 @@ fn remove_abandoned(folder: &FilePath, new: &File) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn absent(root: &FilePath) -> String {
-    format!("there is no directory {}; make or mount it, or correct its name", root.display())
 }

@@ -38,7 +38,7 @@ pub(super) struct Signer {
     endpoint: Endpoint,
     credentials: Credentials,
     transport: Transport,
-    /// Set by a variable, or by the first request that succeeds.
+    /// Set by a variable, or once the storage has taken it.
     region: OnceLock<String>,
 }
 
@@ -78,6 +78,10 @@ impl Signer {
                 return Ok(HttpResponse::from_parts(head, body.into()));
             }
             let Some(other) = refusal.other_region().filter(|_| may_move).map(str::to_owned) else {
+                // Rights that are limited to a path refuse `find_region`, though in the right region.
+                if head.status == StatusCode::FORBIDDEN && region != self.endpoint.first_region() {
+                    self.region.get_or_init(|| region.clone());
+                }
                 let failure = refusal.failure(jiff::Timestamp::now());
                 return Err(if refusal.is_transient() { retried(failure) } else { not_retried(failure) });
             };

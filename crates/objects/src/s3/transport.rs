@@ -15,7 +15,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
-use http::header::CONTENT_LENGTH;
+use http::{Method, header::CONTENT_LENGTH};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use kvstore_tls::Trust;
@@ -28,7 +28,7 @@ use object_store::{
 use reqwest::{NoProxy, Proxy};
 use tokio::{
     sync::Notify,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
@@ -44,7 +44,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 const IDLE_MAX: Duration = Duration::from_secs(15);
 /// The slowest upload: one of three on a line of 10 kB/s.
 const BYTES_PER_SECOND_MIN: u64 = 3_000;
-/// Bytes that count as sent may still wait in buffers. So many are assumed at first, and twice as many after each time-out.
+/// Bytes that count as sent may still wait in buffers. So many are assumed at first, and twice as many after each
+/// time-out at a server that answers others.
 const BUFFERED_BYTES_MIN: u64 = 512 << 10;
 /// Progress is noted by pieces of this size.
 const PIECE_BYTES: usize = 64 << 10;
@@ -90,16 +91,12 @@ impl Transport {
     async fn send(&self, request: HttpRequest, host: &str) -> Result<reqwest::Response, HttpError> {
         let (mut head, body) = request.into_parts();
         let (length, progress, begun) = (body.content_length() as u64, Arc::new(Notify::new()), Instant::now());
-        let body = if length == 0 {
-            reqwest::Body::default()
-        } else {
+        if matches!(head.method, Method::PUT | Method::POST) {
             head.headers.insert(CONTENT_LENGTH, length.into());
-            watched(&body, Arc::clone(&progress))
-        };
+        }
+        let body = if length == 0 { reqwest::Body::default() } else { watched(&body, Arc::clone(&progress)) };
         let request = reqwest::Request::try_from(http::Request::from_parts(head, body)).map_err(|error| broken(host, error))?;
-        let buffered = length.min(self.buffered_bytes.load(Ordering::Relaxed));
-        let silence_max = SILENCE_MAX + Duration::from_secs(buffered / BYTES_PER_SECOND_MIN);
-        let silence = async { while timeout(silence_max, progress.notified()).await.is_ok() {} };
+        let silence = self.silence(&progress, length, request.url().origin().ascii_serialization());
         tokio::select! {
             biased;
             response = self.client.execute(request) => {
@@ -108,9 +105,34 @@ impl Transport {
                 }
                 response.map_err(|error| broken(host, error))
             }
-            () = silence => {
+            time = silence => Err(silent(host, time)),
+        }
+    }
+
+    /// Ends once a request with a body of this length has made no progress for too long, and gives that time.
+    ///
+    /// The time for buffers to drain is granted only while the server answers others: then the line may be slow, and not the server gone.
+    async fn silence(&self, progress: &Notify, length: u64, origin: String) -> Duration {
+        let buffered = length.min(self.buffered_bytes.load(Ordering::Relaxed));
+        let (draining, mut silence) = (Duration::from_secs(buffered / BYTES_PER_SECOND_MIN), Duration::ZERO);
+        loop {
+            let is_alive = async {
+                let next = sleep(SILENCE_MAX);
+                let is_alive = silence.is_zero() || matches!(timeout(SILENCE_MAX, self.client.head(&origin).send()).await, Ok(Ok(_)));
+                next.await;
+                is_alive
+            };
+            let is_alive = tokio::select! {
+                () = progress.notified() => None,
+                is_alive = is_alive => Some(is_alive),
+            };
+            silence = is_alive.map_or(Duration::ZERO, |_| silence + SILENCE_MAX);
+            if is_alive == Some(false) {
+                return silence;
+            }
+            if silence >= SILENCE_MAX + draining {
                 self.buffered_bytes.fetch_max(buffered * 2, Ordering::Relaxed);
-                Err(silent(host, silence_max))
+                return silence;
             }
         }
     }

@@ -26,10 +26,10 @@ async fn a_directory_holds_objects_for_its_owner_alone() {
 }
 
 #[tokio::test]
-async fn a_directory_that_has_gone_is_neither_empty_nor_made_again() {
+async fn a_directory_that_is_away_is_neither_empty_nor_made_and_is_used_once_it_is_back() {
     let root = tempfile::tempdir().unwrap();
-    let (store, path) = (opened(root.path()), root.path().to_owned());
-    drop(root);
+    let path = root.path().join("unmounted");
+    let store = opened(&path);
     let expected = format!("there is no directory {}; make or mount it, or correct its name", path.display());
     for error in [
         store.put(&"a/b".into(), "x".into()).await.unwrap_err(),
@@ -39,7 +39,8 @@ async fn a_directory_that_has_gone_is_neither_empty_nor_made_again() {
     ] {
         assert_eq!((fault(&error), message(&error)), (Fault::Wrong, expected.clone()));
     }
-    assert_eq!(open(&path.as_path().into(), &Access::default()).unwrap_err().to_string(), expected);
+    fs::create_dir(&path).unwrap();
+    store.put(&"a/b".into(), "x".into()).await.unwrap();
 }
 
 #[tokio::test]

@@ -97,7 +97,13 @@ async fn the_region_is_found_once_and_before_a_large_body_is_sent() {
     for refusal in [moved(), malformed().with("x-amz-bucket-region", "eu-central-1")] {
         let is_right = |request: &Request| request.header("authorization").contains("/eu-central-1/s3/");
         let stored = Answer::new(200, EMPTY_LISTING).with("etag", "\"1\"");
-        let mock = StorageProxy::mock(move |request| if is_right(request) { stored.clone() } else { refusal.clone() }).unwrap();
+        let mock = StorageProxy::mock(move |request| match (is_right(request), &*request.method) {
+            (false, _) => refusal.clone(),
+            // The key has rights for the path alone.
+            (true, "HEAD") => Answer::new(403, ""),
+            (true, _) => stored.clone(),
+        });
+        let mock = mock.unwrap();
         let store = in_region(&mock, "");
         store.put(&"large".into(), vec![0; 1 << 20].into()).await.unwrap();
         store.list_with_delimiter(None).await.unwrap();

@@ -32,12 +32,12 @@ fn settings_that_cannot_be_meant_are_refused() {
         (&["--archive", &place, "--archive-every", "0"], "at least 1 second"),
         (&["--archive", &place, "--archive-keep", "0"], "archive_keep is 0"),
         (&["--archive", ""], "the place is empty"),
-        (&["--archive", &site.path("absent")], "absent"),
         (&["--archive", &site.path("data/inside")], "lies in, a data directory"),
         (&["--archive", &site.path("data")], "lies in, a data directory"),
     ] {
         says(&refused_start(&site, "data", arguments), &[message]);
     }
+    says(&refused_start(&site, "new", &["--archive", &site.path("absent")]), &["there is no directory", "absent"]);
 }
 
 #[test]
