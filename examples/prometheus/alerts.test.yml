@@ -23,6 +23,22 @@ tests:
               summary: "n1 refuses put_value with 503"
               description: "507: the disk has no room. 503: too much is under way, or what keeps the data can't be reached."
 
+  - name: a short outage of the archive's storage is silent, a long one is not
+    interval: 1m
+    input_series:
+      - series: 'kvstore_archive_behind_seconds{job="kvstore", instance="n1"}'
+        values: 8 60+60x3 3 60+60x9 0
+    alert_rule_test:
+      - { eval_time: 4m, alertname: KvstoreArchiveBehind }
+      - eval_time: 11m
+        alertname: KvstoreArchiveBehind
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1 }
+            exp_annotations:
+              summary: "A restore of n1 would lack the last 6m 0s"
+              description: "`archive.problem` in its health says why. Without one, more is written than the line to the storage carries."
+      - { eval_time: 16m, alertname: KvstoreArchiveBehind }
+
   - name: the only node that makes backups is gone
     interval: 1m
     input_series:

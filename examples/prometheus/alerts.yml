@@ -71,6 +71,13 @@ groups:
           summary: "No node of {{ $labels.job }} makes backups any more"
           description: "Start the node that made them. In a cluster, give --backup-dir to all nodes."
 
+      - alert: KvstoreArchiveBehind
+        # Only where the server writes an archive (--archive). Keep it well above --archive-every.
+        expr: kvstore_archive_behind_seconds > 5 * 60
+        annotations:
+          summary: "A restore of {{ $labels.instance }} would lack the last {{ $value | humanizeDuration }}"
+          description: "`archive.problem` in its health says why. Without one, more is written than the line to the storage carries."
+
       - alert: KvstoreCertificateEnds
         # For certificates that live for less than a month, take a fifth of their life. An expired one ends the scrapes, so the last value counts.
         expr: last_over_time(kvstore_tls_certificate_expiry_timestamp_seconds[1d]) - time() < 7 * 24 * 3600

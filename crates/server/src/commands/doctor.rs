@@ -1,7 +1,8 @@
 //! `kvstore doctor`: looks at what a server needs from this machine, and says what to do where it is not there. It takes what `serve`
-//! takes, and changes nothing. Each thing that it looks at has a file.
+//! takes, and leaves nothing changed. Each thing that it looks at has a file.
 
 mod access;
+mod archive;
 mod budget;
 mod clock;
 mod data_dir;
@@ -31,7 +32,7 @@ const HELP: &str = "Exit codes: 0 nothing that keeps a server from serving; 1 at
 
 /// Look for what would keep a server from serving well on this machine
 ///
-/// Takes what `kvstore serve` takes. Nothing is changed, and a server that runs is not disturbed.
+/// Takes what `kvstore serve` takes. Nothing stays changed, and a server that runs is not disturbed.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct Doctor {
@@ -91,6 +92,7 @@ async fn all(settings: &Settings, unknown: Vec<String>) -> Vec<Diagnosis> {
         Storage::Embedded => {
             diagnoses.push(data_dir::look(&settings.data_dir, is_serving));
             diagnoses.extend(disk::look(settings));
+            diagnoses.extend(archive::look(settings).await);
         }
         Storage::Postgres => {
             diagnoses.extend(database::look(settings).await);

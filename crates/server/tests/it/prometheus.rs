@@ -66,9 +66,11 @@ fn alerts_and_dashboard_name_series_that_servers_have() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let (database, redis) = (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
     let dir = TempDir::new().expect("a directory");
-    let backups = dir.path().join("backups");
-    std::fs::create_dir(&backups).expect("a directory");
-    let embedded = Server::start(&dir.path().join("data"), &["--backup-dir", backups.to_str().expect("UTF-8")]);
+    let [backups, archive] = ["backups", "archive"].map(|name| {
+        std::fs::create_dir(dir.path().join(name)).expect("a directory");
+        dir.path().join(name).display().to_string()
+    });
+    let embedded = Server::start(&dir.path().join("data"), &["--backup-dir", &backups, "--archive", &archive]);
     let environment = [("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", &redis.url())];
     let cached = Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], &environment);
     let prometheus = watching(&[&embedded, &cached]);

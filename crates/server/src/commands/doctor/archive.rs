@@ -1,0 +1,53 @@
+//! The archive's place: whether a small object can be written, listed, read and deleted there.
+
+use std::time::Instant;
+
+use kvstore_objects::{Fault, fault, message};
+use object_store::{ObjectStore, ObjectStoreExt, path::Path};
+
+use super::diagnosis::Diagnosis;
+use crate::settings::{Settings, object_access};
+
+const CHECK: &str = "archive";
+const CONTENT: &[u8] = b"Written by `kvstore doctor`. It may be deleted.\n";
+
+pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
+    let (place, begun) = (settings.archive_place().ok()??, Instant::now());
+    if let Err(error) = crate::archive::of_settings(settings) {
+        return Some(problem(&error.to_string(), Fault::Wrong));
+    }
+    let tried = match kvstore_objects::open(&place, &object_access()) {
+        Ok(store) => try_object(&*store).await,
+        Err(error) => return Some(problem(&error.to_string(), Fault::Wrong)),
+    };
+    Some(match tried {
+        Ok(true) => Diagnosis::ok(CHECK, format!("an object was written, listed, read and deleted in {place}, in {:.0?}", begun.elapsed())),
+        Ok(false) => {
+            let detail = format!("{place} does not list an object that was just written, or gives other bytes");
+            Diagnosis::problem(CHECK, detail, "choose storage that does, without a cache before it")
+        }
+        Err(error) => problem(&message(&error), fault(&error)),
+    })
+}
+
+/// Whether the place shows an object as it was written. The object is deleted also after a failure.
+async fn try_object(store: &dyn ObjectStore) -> object_store::Result<bool> {
+    let name = Path::from(format!("kvstore-doctor-{:016x}", rand::random::<u64>()));
+    store.put(&name, CONTENT.into()).await?;
+    let shown = async {
+        let is_listed = store.list_with_delimiter(None).await?.objects.iter().any(|object| object.location == name);
+        Ok(store.get(&name).await?.bytes().await? == CONTENT && is_listed)
+    };
+    let shown = shown.await;
+    let deleted = store.delete(&name).await;
+    shown.and_then(|is_shown| deleted.map(|()| is_shown))
+}
+
+/// A message has its advice after a semicolon, where it has any.
+fn problem(message: &str, fault: Fault) -> Diagnosis {
+    let (detail, advice) = message.split_once("; ").unwrap_or(match fault {
+        Fault::Wrong => (message, "correct --archive, or what the message names"),
+        Fault::Unreachable => (message, "look at the network and the storage, and at AWS_ENDPOINT_URL"),
+    });
+    Diagnosis::problem(CHECK, detail, advice)
+}
