@@ -47,6 +47,7 @@ mod live_list;
 mod members;
 mod nodes;
 mod nodes_page;
+mod object_storage;
 mod overload;
 mod pooler;
 mod postgres;

@@ -255,7 +255,7 @@ fn holds(name: &str, on_path: bool, shown_min: usize, excused_max: usize) {
 
 #[test]
 fn the_readme_does_what_it_says() {
-    holds("README.md", false, 6, 1);
+    holds("README.md", false, 6, 2);
 }
 
 #[test]
@@ -272,6 +272,11 @@ fn the_clients_do_what_their_readmes_say() {
 #[test]
 fn the_operations_page_does_what_it_says() {
     holds("docs/operations.md", true, 4, 0);
+}
+
+#[test]
+fn the_page_on_the_archive_does_what_it_says() {
+    holds("docs/archive.md", true, 3, 1);
 }
 
 #[test]

@@ -1,0 +1,123 @@
+//! `Bucket`: a new bucket behind a proxy, a folder for data directories, and the commands that use both.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    path::PathBuf,
+    process::{Command, Output},
+};
+
+use kvstore_testkit::{Moto, StorageProxy};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::{
+    prometheus::json,
+    running::{Server, eventually, expect_exit, kvstore, run, text},
+};
+
+pub(super) struct Bucket {
+    pub(super) moto: &'static Moto,
+    pub(super) name: String,
+    pub(super) place: String,
+    pub(super) proxy: StorageProxy,
+    /// Those of every command. The endpoints are the proxy.
+    pub(super) variables: BTreeMap<&'static str, OsString>,
+    folder: TempDir,
+}
+
+impl Bucket {
+    pub(super) fn new() -> Self {
+        let moto = Moto::shared().expect("moto starts");
+        let (name, proxy) = (moto.new_bucket().expect("a bucket"), StorageProxy::start(moto.port()).expect("a proxy"));
+        let (place, folder) = (format!("s3://{name}/orders"), TempDir::new().expect("a directory"));
+        Self { moto, name, place, variables: proxy.variables(), proxy, folder }
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    pub(super) fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = kvstore(arguments);
+        // A stop waits for moto, which all tests share.
+        command.current_dir(self.folder.path()).envs(&self.variables).env("KVSTORE_DRAIN_MS", "50000");
+        command
+    }
+
+    pub(super) fn run(&self, arguments: &[&str]) -> Output {
+        run(self.command(arguments), b"")
+    }
+
+    pub(super) fn serve_command(&self, data_dir: &str) -> Command {
+        self.command(&["serve", "--listen", "127.0.0.1:0", "--data-dir", data_dir, "--archive", &self.place, "--archive-every", "1s"])
+    }
+
+    /// A server whose first snapshot is whole.
+    pub(super) fn serve(&self, data_dir: &str) -> Server {
+        let server = Server::start_command(self.serve_command(data_dir));
+        until_archived(&server);
+        server
+    }
+
+    /// Restores into a new directory.
+    pub(super) fn restore(&self) -> (Output, PathBuf) {
+        let data_dir = TempDir::new_in(&self.folder).expect("a directory").keep();
+        (self.run(&["restore", &self.place, "--data-dir", &data_dir.to_string_lossy()]), data_dir)
+    }
+
+    /// The keys of the newest state.
+    #[track_caller]
+    pub(super) fn restored_keys(&self) -> Vec<String> {
+        let (output, data_dir) = self.restore();
+        expect_exit(&output, 0);
+        keys(&Server::start(&data_dir, &[]))
+    }
+
+    /// The objects whose names have this part.
+    pub(super) fn names(&self, part: &str) -> Vec<String> {
+        self.moto.names(&self.name).expect("a listing").into_iter().filter(|name| name.contains(part)).collect()
+    }
+
+    /// The proxy's address, as messages name it.
+    pub(super) fn host(&self) -> String {
+        format!("127.0.0.1:{}", self.proxy.port())
+    }
+}
+
+fn health(server: &Server) -> Value {
+    json(server.http_get("/kv-store/v1/health/").split_once("\r\n\r\n").expect("a body").1)
+}
+
+pub(super) fn archive(server: &Server, member: &str) -> Value {
+    health(server).pointer(&format!("/archive/{member}")).expect("a member of health").clone()
+}
+
+#[track_caller]
+pub(super) fn until_archived(server: &Server) {
+    eventually("all is archived", || {
+        archive(server, "restorable_since").is_string() && archive(server, "behind_seconds") == 0 && archive(server, "problem").is_null()
+    });
+}
+
+#[track_caller]
+pub(super) fn until_problem(server: &Server, part: &str) {
+    eventually(part, || archive(server, "problem").as_str().is_some_and(|problem| problem.contains(part)));
+}
+
+pub(super) fn put(server: &Server, key: &str) {
+    expect_exit(&server.client(&["put", key, "value"], b""), 0);
+}
+
+pub(super) fn keys(server: &Server) -> Vec<String> {
+    let page = json(server.http_get("/kv-store/v1/kv/?keys_only=true").split_once("\r\n\r\n").expect("a body").1);
+    let entries = page.get("results").and_then(Value::as_array).expect("a page");
+    entries.iter().filter_map(|entry| Some(entry.get("key")?.as_str()?.to_owned())).collect()
+}
+
+/// Asserts an exit code, and a part of what a command said.
+#[track_caller]
+pub(super) fn expect_said(output: &Output, code: i32, part: &str) {
+    let said = expect_exit(output, code) + &text(&output.stderr);
+    assert!(said.contains(part), "{part:?} is not in {said:?}");
+}

@@ -1,0 +1,60 @@
+//! The requests of a server, which are its bill; and the lines that the archive's page begins with.
+
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use super::bucket::{Bucket, keys, put, until_archived};
+use crate::running::{Server, eventually, expect_exit, run};
+
+#[test]
+fn the_log_is_uploaded_without_a_listing_a_quiet_store_sends_nothing_and_a_restore_reads_all_pages() {
+    let bucket = Bucket::new();
+    // Listings follow a snapshot, so this is the start after it.
+    bucket.serve("data").stop();
+    let server = bucket.serve("data");
+    let before = bucket.proxy.requests().len();
+    let written: Vec<_> = (0..7).map(|number| format!("key-{number}")).collect();
+    for key in &written {
+        put(&server, key);
+        until_archived(&server);
+    }
+    // Nothing is waited for but time: five intervals without a write.
+    let quiet_since = Instant::now();
+    eventually("five intervals have passed", || quiet_since.elapsed() > Duration::from_secs(5));
+    server.stop();
+
+    let requests = bucket.proxy.requests().split_off(before);
+    assert!(requests.iter().all(|request| request.method == "PUT" && request.target.contains("/log/")), "{requests:?}");
+    assert_eq!(requests.len(), written.len(), "{requests:?}");
+
+    assert_eq!(bucket.restored_keys(), written);
+    assert!(bucket.proxy.requests().iter().any(|request| request.target.contains("continuation-token")));
+}
+
+#[test]
+fn the_first_lines_of_the_page_bring_a_store_back_and_set_it_back() {
+    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/archive.md")).expect("the page");
+    let lines: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("kvstore ")).take(3).collect();
+    let bucket = Bucket::new();
+    let command = |line: &str, time: &str| {
+        let line = line.replace("my-bucket", &bucket.name).replace("2026-12-21T12:00:00Z", time);
+        let mut command = bucket.command(&line.split(' ').collect::<Vec<_>>());
+        command.env("KVSTORE_LISTEN", "127.0.0.1:0");
+        command
+    };
+    let server = Server::start_command(command(lines[0], ""));
+    until_archived(&server);
+    put(&server, "order:17");
+    let before = jiff::Timestamp::now().to_string();
+    expect_exit(&server.client(&["delete", "--prefix", "order:", "--yes"], b""), 0);
+    put(&server, "last");
+    server.stop();
+    std::fs::remove_dir_all(bucket.path("kvstore-data")).expect("the data is lost");
+
+    for (line, data_dir, key) in [(lines[1], "kvstore-data", "last"), (lines[2], "monday", "order:17")] {
+        expect_exit(&run(command(line, &before), b""), 0);
+        assert_eq!(keys(&Server::start(&bucket.path(data_dir), &[])), [key]);
+    }
+}
