@@ -6,7 +6,7 @@ RELEASE := cargo build --release --locked
 BIN := $(or $(CARGO_TARGET_DIR),target)/release
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test build tools package run test lint fmt docs bench bench-redis bench-large torture torture-cluster torture-postgres test-upgrade test-ha test-spreadsheet models fuzz-api
+.PHONY: help deps deps-test build tools package run test lint fmt docs bench bench-redis bench-large bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-spreadsheet models fuzz-api
 
 help: ## Show the commands
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -54,8 +54,11 @@ bench-redis: build deps-test ## Measure Redis's protocol beside a real Redis, wi
 bench-large: tools ## Measure 16 million entries under a memory cap of 1 GiB
 	$(BIN)/kvstore-bench large
 
+bench-archive: tools ## Measure a restore of 2 GB and 3.6 million writes, and the rates with an archive
+	$(BIN)/kvstore-bench archive
+
 # The tool exits with 3 where a part could not run; make says "Error 3" then, and itself always exits with 2.
-torture: tools ## 200 kill -9 cycles, histories, power loss, I/O errors, a stalled sync, full disks
+torture: tools ## 200 kill -9 cycles, histories, power loss, I/O errors, a stalled sync, full disks, the archive
 	$(BIN)/kvstore-torture full --cycles 200
 
 # KVSTORE_TEST_DATABASE_URL names a database of your own, WHOSE ENTRIES ARE DELETED. It is not broken, only nodes and Redis are, so make

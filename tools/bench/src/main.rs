@@ -4,6 +4,7 @@
 //! Each server runs in a process of its own, on loopback, with a temporary data directory. kvstore is known by its command line and
 //! its REST API only.
 
+mod archive;
 mod cgroup;
 mod disk;
 mod http;
@@ -28,7 +29,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{large::LargeSettings, report::Report, settings::Settings};
+use crate::{archive::RestoreSizes, large::LargeSettings, report::Report, settings::Settings};
 
 // The same allocator as the server's, for a fair comparison with the peers in this binary.
 #[global_allocator]
@@ -50,6 +51,8 @@ struct Cli {
 enum Command {
     /// Benchmark a data set larger than memory, in a cgroup with a memory limit
     Large(LargeSettings),
+    /// Measure a restore from the archive, and the rates of a server that writes one
+    Archive(RestoreSizes),
     /// A baseline: an HTTP route that returns a file
     #[command(hide = true)]
     BareRoute {
@@ -87,6 +90,7 @@ async fn measure(cli: &Cli) -> Result<ExitCode> {
     let report = match &cli.command {
         None => small::run(&cli.settings).await?,
         Some(Command::Large(large)) => large::run(&cli.settings, large).await?,
+        Some(Command::Archive(sizes)) => archive::run(&cli.settings, sizes).await?,
         Some(Command::BareRoute { port, entry }) => {
             peers::bare_route::serve(*port, entry, &mut std::io::stdout()).await?;
             return Ok(ExitCode::SUCCESS);

@@ -17,14 +17,14 @@ const CONNECTIONS: [usize; 3] = [1, 64, 256];
 const QUICK_CONNECTIONS: [usize; 1] = [64];
 const QUICK_TIME: Duration = Duration::from_millis(100);
 
-/// Options of both commands.
+/// Options of all commands.
 #[derive(Debug, Args)]
 pub(crate) struct Settings {
     /// Measure only this group; can be given several times
     #[arg(long, global = true, value_name = "NAME")]
     only: Vec<String>,
 
-    /// Seconds of each measurement [default: 2, and 15 for `large`]
+    /// Seconds of each measurement [default: 2; 15 for `large`, 12 for `archive`]
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: Option<u64>,
 

@@ -100,6 +100,18 @@ pub(crate) const POSTGRES_BATCH: Target =
 pub(crate) const POSTGRES_HOT_PUT: Target =
     ratio("postgres-hot-put", "PUT to one hot key, 64 connections, against pgbench's upsert of one row", 2.0, Some(5.0));
 
+pub(crate) const ARCHIVE_GET: Target = ratio("archive-get", "GET, 64 connections, with an archive against without", 0.95, Some(1.0));
+pub(crate) const ARCHIVE_PUT: Target =
+    ratio("archive-put", "durable PUT, 64 connections, with an archive against without", 0.95, Some(1.0));
+pub(crate) const RESTORE_S3: Target = at_most(
+    "restore-s3",
+    "a restore from S3 on loopback, against a copy of the files and a start that replays the same log",
+    "x",
+    1.5,
+    None,
+);
+pub(crate) const RESTORE_DIRECTORY: Target = at_most("restore-directory", "a restore from a directory, against the same", "x", 1.5, None);
+
 pub(crate) const LARGE_READS_DISK: Target =
     ratio("large-reads-disk", "random reads on a disk of limited IOPS, against that limit", 0.8, Some(1.0));
 pub(crate) const LARGE_OOM: Target = at_most("large-oom", "oom_kill events of the cgroup", "", 0.0, None);

@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::setup::Setup;
 use crate::summary::{Summary, say};
-use crate::{cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, postgres, power_loss, stalled_sync, sync_order};
+use crate::{archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, postgres, power_loss, stalled_sync, sync_order};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -28,7 +28,7 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// A smoke test: all tests but power loss, with a few faults each.
+    /// A smoke test: all tests but power loss and the archive, with a few faults each.
     Short,
     /// All tests, power loss included.
     Full {
@@ -44,6 +44,12 @@ enum Command {
         /// How many times the disk runs full under load.
         #[arg(long, default_value_t = 100)]
         full_disks: u32,
+        /// How many rounds of failures an archive goes through, in a bucket and in a directory; 19 have each kind once.
+        #[arg(long, default_value_t = 19)]
+        archive_rounds: u32,
+        /// How many random seconds are restored from each.
+        #[arg(long, default_value_t = 100)]
+        archive_seconds: u32,
     },
     /// Two nodes over one PostgreSQL and one Redis; processes and network links fail.
     Postgres(postgres::Options),
@@ -65,6 +71,8 @@ enum Test {
     StalledSync,
     FullDisk,
     DiskPressure,
+    Archive,
+    ArchiveDirectory,
 }
 
 pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
@@ -77,7 +85,7 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
             let repetitions = Repetitions { kills: 5, power_cuts: None, histories: 1, full_disks: 4, stall: SHORT_STALL };
             embedded(&setup, &mut summary, wanted, repetitions).await;
         }
-        Command::Full { cycles, power_cuts, histories, full_disks } => {
+        Command::Full { cycles, power_cuts, histories, full_disks, archive_rounds, archive_seconds } => {
             let repetitions = Repetitions {
                 kills: *cycles,
                 power_cuts: Some(*power_cuts),
@@ -86,6 +94,14 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
                 stall: LONG_STALL,
             };
             embedded(&setup, &mut summary, wanted, repetitions).await;
+            for (test, name, place) in [
+                (Test::Archive, "archive in a bucket", archive::Place::Bucket),
+                (Test::ArchiveDirectory, "archive in a directory", archive::Place::Directory),
+            ] {
+                if wanted(test) {
+                    summary.add(name, archive::run(&setup, place, *archive_rounds, *archive_seconds).await);
+                }
+            }
         }
         Command::Postgres(options) => postgres::run(&setup, options, &mut summary).await,
         Command::Cluster(options) => cluster::run(&setup, options, &mut summary).await,

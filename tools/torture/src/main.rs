@@ -1,12 +1,13 @@
 //! `kvstore-torture`: fault-injection and crash tests of a real `kvstore serve`, which check durability, atomicity and linearizability.
 //!
 //! Each test is a file or folder: crashes (kill -9), linearizability, fsync before acknowledgement, power loss, I/O errors, a sync that
-//! stalls, a full disk, a disk that runs full under load, failures of PostgreSQL and Redis, failover. The clients' requests are recorded in
+//! stalls, a full disk, a disk that runs full under load, the archive, failures of PostgreSQL and Redis, failover. The clients' requests are recorded in
 //! a journal, which `verify` compares with the contents of the store; a `listener` rebuilds them from the change feed; `linear` checks
 //! histories of single keys, and `transactions` those over several.
 //! The server is a black box, known as a process and over HTTP only. All processes, mounts and files are removed at the end;
 //! after a failure, logs and data are kept.
 
+mod archive;
 mod cli;
 mod cluster;
 mod disk_pressure;

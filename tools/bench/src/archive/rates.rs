@@ -1,0 +1,58 @@
+//! Durable PUT and GET with an archive against without, in pairs of runs. The archive is a directory on the same disk: an S3 server
+//! would take processor time that is another machine's.
+
+use std::path::Path;
+
+use anyhow::Result;
+
+use super::server::{STEP_MAX, until_archived};
+use crate::{
+    kvstore::{Kvstore, Setup},
+    load::{Keys, Load, Operation, Pace, Plan, loader::Loader},
+    progress::progress,
+    report::{Report, median},
+    rounds::Schedule,
+    targets,
+    workload::{BATCH_ITEMS, VALUE_BYTES, keys},
+};
+
+pub(super) async fn measure(binary: &Path, work: &Path, schedule: Schedule, report: &mut Report) -> Result<()> {
+    let mut ratios = [(targets::ARCHIVE_GET, Vec::new()), (targets::ARCHIVE_PUT, Vec::new())];
+    for round in 0..schedule.rounds {
+        let place = tempfile::tempdir_in(work)?;
+        let (with, without) = (rates(binary, work, Some(place.path()), schedule), rates(binary, work, None, schedule));
+        // Each goes first in turn.
+        let (with, without) = if round % 2 == 0 {
+            (with.await?, without.await?)
+        } else {
+            let without = without.await?;
+            (with.await?, without)
+        };
+        progress!("GET and PUT a second: {with:.0?} with an archive, {without:.0?} without");
+        for ((_, ratios), (with, without)) in ratios.iter_mut().zip(with.into_iter().zip(without)) {
+            ratios.push(with / without);
+        }
+    }
+    for (target, ratios) in ratios {
+        report.judge(target, median(&ratios), format!("median of the pairs {ratios:.2?}"));
+    }
+    Ok(())
+}
+
+/// GETs and PUTs a second, of a new server.
+async fn rates(binary: &Path, work: &Path, place: Option<&Path>, schedule: Schedule) -> Result<Vec<f64>> {
+    let settings = place.iter().map(|place| ("KVSTORE_ARCHIVE", place.display().to_string())).collect();
+    let server = Kvstore::start(Setup { binary, work, cgroup: None, settings }).await?;
+    let batch = BATCH_ITEMS as u64;
+    Loader { port: server.port, entries: keys(), value_bytes: VALUE_BYTES, batch, connections: 4, limit: STEP_MAX }.run().await?;
+    if place.is_some() {
+        until_archived(&server).await?;
+    }
+    let mut rates = Vec::new();
+    for operation in [Operation::Get, Operation::Put] {
+        let plan = Plan { operation, keys: Keys::Uniform(keys()), value_bytes: VALUE_BYTES };
+        let load = Load { server: server.server(), plan, connections: 64, pace: Pace::Closed };
+        rates.push(load.run_for(schedule.time).await?.sample()?.per_second);
+    }
+    server.stop().await.map(|()| rates)
+}

@@ -1,0 +1,198 @@
+//! The journal of the archive's test: every write of each writer since the store began, and the check that a restored store is the state
+//! after a prefix of them. No I/O.
+//!
+//! A writer has keys of its own and one request at a time. Each batch writes its first key, and a delete takes another key of the batch before it, so no two
+//! prefixes leave the same state, and a part of a batch leaves the state of none.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use jiff::Timestamp;
+
+use crate::value::value;
+
+pub(super) const PREFIX: &str = "archived/";
+
+/// Entries by their keys.
+pub(super) type Contents = BTreeMap<String, Bytes>;
+
+/// A batch of puts, or one delete.
+#[derive(Debug, Clone)]
+pub(super) struct Write {
+    /// The seed of its values.
+    pub(super) id: u64,
+    /// Keys, each with the length of its value, or None for a delete.
+    pub(super) changes: Vec<(String, Option<usize>)>,
+    pub(super) sent: Timestamp,
+    /// None while the outcome is unknown.
+    pub(super) acknowledged: Option<Timestamp>,
+    /// Known of acknowledged batches.
+    pub(super) revision: Option<u64>,
+}
+
+impl Write {
+    pub(super) fn values(&self) -> impl Iterator<Item = (&String, Option<Bytes>)> {
+        self.changes.iter().enumerate().map(|(item, (key, length))| (key, length.map(|length| value(self.id, item, length))))
+    }
+}
+
+/// The writes that a store has to hold.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Expected {
+    /// All that were acknowledged before this time, and any later ones.
+    Until(Timestamp),
+    /// The same, but none that was sent after it.
+    At(Timestamp),
+    /// None after this revision, and all that were acknowledged before it was sent. Its own commit group is whole or absent.
+    Revision { last: u64, sent: Timestamp },
+}
+
+impl Expected {
+    pub(super) const ALL: Self = Self::Until(Timestamp::MAX);
+
+    fn requires(self, write: &Write) -> bool {
+        let (Self::Until(time) | Self::At(time) | Self::Revision { sent: time, .. }) = self;
+        write.acknowledged.is_some_and(|acknowledged| acknowledged < time)
+    }
+
+    fn forbids(self, write: &Write) -> bool {
+        match self {
+            Self::Until(_) => false,
+            Self::At(time) => write.sent > time,
+            Self::Revision { last, .. } => write.revision.is_some_and(|revision| revision > last),
+        }
+    }
+}
+
+/// The writes of each writer, in their order.
+#[derive(Debug, Default)]
+pub(super) struct Journal(pub(super) Vec<Vec<Write>>);
+
+impl Journal {
+    /// How many writes of each writer a store holds, or what is wrong with it.
+    pub(super) fn compare(&self, contents: &Contents, expected: Expected) -> Result<Vec<usize>, String> {
+        let mut counts = Vec::new();
+        for (writer, writes) in self.0.iter().enumerate() {
+            let prefix = key_prefix(writer);
+            let own = contents.iter().filter(|(key, _)| key.starts_with(&prefix)).map(|(key, value)| (key, value.clone())).collect();
+            let count = prefix_of(writes, &own).ok_or_else(|| format!("the keys {prefix} are in no state that they ever had"))?;
+            let (held, lacking) = writes.split_at(count);
+            if let Some(write) = lacking.iter().find(|write| expected.requires(write)) {
+                return Err(format!("{expected:?}: it lacks {write:?}"));
+            }
+            if let Some(write) = held.iter().find(|write| expected.forbids(write)) {
+                return Err(format!("{expected:?}: it has {write:?}"));
+            }
+            counts.push(count);
+        }
+        let split = || self.0.iter().zip(&counts).map(|(writes, count)| writes.split_at(*count));
+        let newest = split().flat_map(|(held, _)| held).filter_map(|write| write.revision).max();
+        match (newest, split().flat_map(|(_, lacking)| lacking).filter_map(|write| write.revision).min()) {
+            (Some(held), Some(lacking)) if lacking < held => Err(format!("it has revision {held}, and lacks {lacking}")),
+            _ => Ok(counts),
+        }
+    }
+
+    /// The time of the first acknowledgement that a store with so many writes lacks.
+    pub(super) fn first_lacking(&self, counts: &[usize]) -> Option<Timestamp> {
+        self.0.iter().zip(counts).filter_map(|(writes, count)| writes.get(*count)?.acknowledged).min()
+    }
+
+    /// Goes on from a store with so many writes: the later ones never happened, and none of the others can be lost any more.
+    pub(super) fn settle(&mut self, counts: &[usize], now: Timestamp) {
+        for (writes, count) in self.0.iter_mut().zip(counts) {
+            writes.truncate(*count);
+            if let Some(last) = writes.last_mut() {
+                last.acknowledged.get_or_insert(now);
+            }
+        }
+    }
+
+    /// The revision of a batch that was sent and acknowledged within these times.
+    pub(super) fn revision_within(&self, from: Timestamp, to: Timestamp) -> Option<Expected> {
+        self.0
+            .iter()
+            .flatten()
+            .filter(|write| write.sent >= from && write.acknowledged.is_some_and(|time| time <= to))
+            .find_map(|write| Some(Expected::Revision { last: write.revision?, sent: write.sent }))
+    }
+}
+
+pub(super) fn key_prefix(writer: usize) -> String {
+    format!("{PREFIX}{writer}/")
+}
+
+/// The number of writes after which the keys had these values.
+fn prefix_of(writes: &[Write], found: &BTreeMap<&String, Bytes>) -> Option<usize> {
+    let Some(last_batch) = found.values().filter_map(|value| crate::value::author(value)).map(|(id, _)| id).max() else {
+        return found.is_empty().then_some(0);
+    };
+    let batch_count = writes.iter().position(|write| write.id == last_batch)? + 1;
+    // With the delete that may follow it, and without.
+    (batch_count..=writes.len().min(batch_count + 1)).rev().find(|count| state_after(writes.split_at(*count).0) == *found)
+}
+
+fn state_after(writes: &[Write]) -> BTreeMap<&String, Bytes> {
+    let mut last = BTreeMap::new();
+    for write in writes {
+        last.extend(write.changes.iter().enumerate().map(|(item, (key, length))| (key, (write.id, item, *length))));
+    }
+    last.into_iter().filter_map(|(key, (id, item, length))| Some((key, value(id, item, length?)))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn second(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    /// Writer 0 has the revisions 1, 3 and a delete; writer 1 has revision 2. Write `n` takes from second `10 n` to `10 n + 1`.
+    fn journal() -> Journal {
+        let write = |id: u64, keys: &[&str], length: Option<usize>| Write {
+            id,
+            changes: keys.iter().map(|key| (format!("{PREFIX}{key}"), length)).collect(),
+            sent: second(10 * id.cast_signed()),
+            acknowledged: Some(second(10 * id.cast_signed() + 1)),
+            revision: length.map(|_| id),
+        };
+        let first = vec![write(1, &["0/0", "0/1"], Some(30)), write(3, &["0/0", "0/1"], Some(30)), write(4, &["0/1"], None)];
+        Journal(vec![first, vec![write(2, &["1/0"], Some(30))]])
+    }
+
+    fn contents(journal: &Journal, counts: [usize; 2]) -> Contents {
+        let states = journal.0.iter().zip(counts).flat_map(|(writes, count)| state_after(&writes[..count]));
+        states.map(|(key, value)| (key.clone(), value)).collect()
+    }
+
+    #[test]
+    fn only_the_state_of_the_expected_moment_passes() {
+        let journal = journal();
+        for (expected, passing) in [
+            (Expected::ALL, &[[3, 1]][..]),
+            (Expected::Until(second(25)), &[[1, 1], [2, 1], [3, 1]]),
+            (Expected::At(second(5)), &[[0, 0]]),
+            (Expected::At(second(35)), &[[2, 1]]),
+            (Expected::Revision { last: 2, sent: second(20) }, &[[1, 0], [1, 1]]),
+            // Not [2, 0]: revision 3 without revision 2.
+            (Expected::Until(second(15)), &[[1, 0], [1, 1], [2, 1], [3, 1]]),
+        ] {
+            let all = (0..=3).flat_map(|first| [[first, 0], [first, 1]]);
+            let passed: Vec<_> = all.filter(|counts| journal.compare(&contents(&journal, *counts), expected).is_ok()).collect();
+            assert_eq!(passed, passing, "{expected:?}");
+        }
+    }
+
+    #[test]
+    fn a_part_of_a_batch_and_a_changed_byte_are_found() {
+        let (journal, key) = (journal(), format!("{PREFIX}0/1"));
+        let mut changed = contents(&journal, [2, 1])[&key].to_vec();
+        changed[29] ^= 1;
+        for wrong in [contents(&journal, [1, 1])[&key].clone(), changed.into()] {
+            let mut found = contents(&journal, [2, 1]);
+            found.insert(key.clone(), wrong);
+            assert!(journal.compare(&found, Expected::Until(second(0))).is_err());
+        }
+    }
+}
