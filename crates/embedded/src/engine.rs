@@ -134,6 +134,14 @@ pub trait Engine: Send + Sync + 'static {
     /// A read failed, the values are more than an answer may hold, or the budget is used up.
     fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, EngineError>;
 
+    /// The same from what this tier has.
+    ///
+    /// # Errors
+    /// As for [`Self::get_many`], or it would block.
+    fn get_many_from_memory(&self, _keys: &[Key], _now: Timestamp, _tier: ReadTier) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+        Err(EngineError::WouldBlock)
+    }
+
     /// Reads a page from one snapshot, within the limits of a page, at the same time as `get_many`.
     ///
     /// # Errors

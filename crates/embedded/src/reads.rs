@@ -30,6 +30,7 @@ pub(crate) struct Reads<E: Engine> {
     /// For the access document: tokens are refused if its read waits long behind those of clients.
     tokens: ReaderThreads,
     read_hits: MemoryHitRate,
+    many_hits: MemoryHitRate,
     scan_hits: MemoryHitRate,
 }
 
@@ -38,7 +39,8 @@ impl<E: Engine> Reads<E> {
         let (reads, scans) = (ReaderThreads::start("reader", READ_THREADS)?, ReaderThreads::start("scanner", SCAN_THREADS)?);
         let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
         let tokens = ReaderThreads::start("tokens", 1)?;
-        Ok(Self { engine, reads, scans, changes, tokens, read_hits: MemoryHitRate::default(), scan_hits: MemoryHitRate::default() })
+        let (read_hits, many_hits, scan_hits) = Default::default();
+        Ok(Self { engine, reads, scans, changes, tokens, read_hits, many_hits, scan_hits })
     }
 
     /// Runs a read of single keys where it need not wait.
@@ -107,6 +109,15 @@ impl<E: Engine> Reads<E> {
     }
 
     pub(crate) async fn read_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+        if keys.len() <= NEAR_ENTRIES_MAX {
+            let near = match self.engine.get_many_from_memory(keys, now, ReadTier::Cache) {
+                Err(EngineError::WouldBlock) => ask(&self.many_hits, || self.engine.get_many_from_memory(keys, now, ReadTier::Memory)),
+                cached => cached,
+            };
+            if !matches!(near, Err(EngineError::WouldBlock)) {
+                return near.map_err(StoreError::from);
+            }
+        }
         let keys = keys.to_vec();
         self.read_from_disk(&self.scans, held_bytes, move |engine| engine.get_many(&keys, now)).await
     }

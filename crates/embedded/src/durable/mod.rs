@@ -195,6 +195,10 @@ impl<T: Tables> Engine for DurableEngine<T> {
         self.database.load().get_many(keys, now, &self.context.config.budget)
     }
 
+    fn get_many_from_memory(&self, keys: &[Key], now: Timestamp, tier: ReadTier) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+        self.database.load().get_many_from_memory(keys, now, tier, &self.context.config.budget)
+    }
+
     fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier) -> Result<Held<Page>, EngineError> {
         self.database.load().read_range(scan, now, tier, &self.context.config.budget)
     }

@@ -8,7 +8,10 @@ use std::{
 use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_storage::{Allowance, Budget, EngineError, Held, ValueShare, hold_for_patch, limits::SCAN_TIME_MS_MAX};
-use kvstore_types::{Entry, Header, Key, Page, Projection, RangeQuery, Timestamp, Value, WriteBatch, limits::PAGE_ENTRIES_MAX};
+use kvstore_types::{
+    Entry, Header, Key, Page, Projection, RangeQuery, Timestamp, Value, WriteBatch,
+    limits::{INLINE_VALUE_BYTES_MAX, PAGE_ENTRIES_MAX},
+};
 
 use super::database::{Database, decode_tip};
 use crate::{
@@ -43,11 +46,12 @@ fn entry(key: &Key, record: &Record<'_>, value: Option<Bytes>) -> Entry {
 
 impl<T: Tables> Database<T> {
     pub(super) fn show_cached(&self, keys: &[&str], now: Timestamp, show: &mut kvstore_storage::ShowValue<'_>) -> Option<usize> {
-        let found = self.cache.find_all(keys, kvstore_types::limits::INLINE_VALUE_BYTES_MAX);
+        let found = self.cache.find_all(keys, INLINE_VALUE_BYTES_MAX);
         let values =
             || found.iter().map(|known| known.entry.as_ref().filter(|cached| cached.header.is_live(now)).map(|cached| &cached.value.bytes));
-        // Prefetch: the first byte of each value, so that the processor's cache misses overlap.
-        std::hint::black_box(values().flatten().fold(0, |all, bytes| all ^ bytes.first().copied().unwrap_or_default()));
+        // Prefetch: a byte of each cache line of a short value, so that the processor's cache misses overlap.
+        let touch = |bytes: &Bytes| [0, 64, bytes.len().wrapping_sub(1)].iter().fold(0, |all, at| all ^ bytes.get(*at).unwrap_or(&0));
+        std::hint::black_box(values().flatten().fold(0, |all, bytes| all ^ touch(bytes)));
         values().all(show).then_some(found.len())
     }
 
@@ -177,6 +181,31 @@ impl<T: Tables> Database<T> {
             });
         }
         Ok(room.hold(entries))
+    }
+
+    /// Reads key by key, which is a snapshot where no write begins meanwhile. Large values are left to `get_many`.
+    pub(super) fn get_many_from_memory(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+        tier: ReadTier,
+        budget: &Budget,
+    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+        let read = || {
+            let (now, mut room) = (now.max(self.position().stamp), Allowance::of(budget));
+            let mut entries = Vec::with_capacity(keys.len());
+            for key in keys {
+                let entry = self.get(key, Projection::Full, now, tier, budget)?;
+                match entry.as_ref().map(|entry| entry.header.value_len) {
+                    Some(bytes) if bytes > INLINE_VALUE_BYTES_MAX as u64 => return Err(EngineError::WouldBlock),
+                    Some(bytes) => room.take(key, bytes)?,
+                    None => {}
+                }
+                entries.push(entry);
+            }
+            Ok(room.hold(entries))
+        };
+        self.cache.between_writes(read).unwrap_or(Err(EngineError::WouldBlock))
     }
 
     pub(super) fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier, budget: &Budget) -> Result<Held<Page>, EngineError> {

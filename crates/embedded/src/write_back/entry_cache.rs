@@ -90,6 +90,8 @@ pub(crate) struct EntryCache {
     writing: Mutex<()>,
     /// The last record whose changes can be seen.
     shown: AtomicU64,
+    /// The last record whose write has begun.
+    begun: AtomicU64,
     hits: metrics::Counter,
     misses: metrics::Counter,
 }
@@ -101,6 +103,7 @@ impl EntryCache {
         let items = usize::try_from(capacity_bytes / 1_024).unwrap_or(1);
         Self {
             shown: AtomicU64::new(written.load(Ordering::Acquire)),
+            begun: AtomicU64::new(written.load(Ordering::Acquire)),
             entries: Cache::with(items, capacity_bytes, ByteWeighter, RandomState::default(), PinPolicy(written)),
             gate: Gate::new(STRIPES),
             hasher: RandomState::default(),
@@ -165,7 +168,16 @@ impl EntryCache {
 
     /// Begins to put in what a record changed. All of it can be seen once the write is dropped.
     pub(crate) fn begin_write(&self, record: u64) -> CacheWrite<'_> {
-        CacheWrite { cache: self, record, _turn: self.writing.lock() }
+        let turn = self.writing.lock();
+        self.begun.store(record, Ordering::SeqCst);
+        CacheWrite { cache: self, record, _turn: turn }
+    }
+
+    /// A sequence lock: gives the result of a read only where no write was under way at any time of it.
+    pub(crate) fn between_writes<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
+        let shown = self.shown.load(Ordering::Acquire);
+        let is_quiet = || self.begun.load(Ordering::SeqCst) == shown;
+        is_quiet().then(read).filter(|_| is_quiet())
     }
 
     /// Lets go of what the engine has now and is not worth its room.

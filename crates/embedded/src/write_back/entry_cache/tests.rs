@@ -243,3 +243,17 @@ fn what_one_record_changed_is_seen_at_once() {
     });
     assert!(matches!(cache.find(&other, ReadTier::Cache), Ok(Lookup::Hit(_))));
 }
+
+#[test]
+fn a_read_of_several_keys_counts_only_between_two_writes() {
+    let (cache, _) = cache(1 << 20);
+    let (key, value) = (Key::new("key").unwrap(), Value::from(vec![1; 10]));
+    assert_eq!(cache.between_writes(|| ()), Some(()));
+    assert_eq!(cache.between_writes(|| write(&cache, &key, 1, &value)), None, "a write came and went");
+    let under_way = cache.between_writes(|| cache.begin_write(2));
+    assert!(under_way.is_none(), "a write began");
+    let under_way = cache.begin_write(3);
+    assert_eq!(cache.between_writes(|| ()), None, "a write is under way");
+    drop(under_way);
+    assert_eq!(cache.between_writes(|| ()), Some(()));
+}
