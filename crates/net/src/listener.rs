@@ -119,36 +119,51 @@ fn is_about_one_connection(error: &io::Error) -> bool {
 }
 
 /// Serves one connection to its end, and counts it.
-async fn connection<P: Protocol>(shared: Arc<Shared<P>>, stream: TcpStream, place: Place, serves: Serves) {
-    let Shared { protocol, tls, closing, metrics } = &*shared;
-    metrics.open.increment(1.0);
-    if place.evicts {
-        metrics.evicted.increment(1);
-    }
-    if serves == Serves::Probes {
-        metrics.refused.increment(1);
-    }
-    // Without this, small answers wait for the peer's acknowledgements.
-    let _ = stream.set_nodelay(true);
-    let ready = match tls {
-        // Boxed, or each connection would keep the memory of a handshake.
-        Some(tls) => Box::pin(tls.accept(stream, &place, closing)).await,
-        None => Handshake::Done(Stream::Plain(stream)),
-    };
-    match ready {
-        Handshake::Done(stream) => {
-            place.seat.ended();
-            protocol.serve(stream, place, serves, closing).await;
+#[expect(clippy::manual_async_fn, reason = "an `async fn` would keep its arguments twice for as long as the connection lives")]
+fn connection<P: Protocol>(shared: Arc<Shared<P>>, stream: TcpStream, place: Place, serves: Serves) -> impl Future<Output = ()> + Send {
+    async move {
+        shared.metrics.open.increment(1.0);
+        if place.evicts {
+            shared.metrics.evicted.increment(1);
         }
+        if serves == Serves::Probes {
+            shared.metrics.refused.increment(1);
+        }
+        // Without this, small answers wait for the peer's acknowledgements.
+        let _ = stream.set_nodelay(true);
+        'served: {
+            let (stream, place) = match &shared.tls {
+                // Boxed, or each connection would keep the memory of a handshake.
+                Some(tls) => match Box::pin(handshake(&shared, tls, stream, place)).await {
+                    Some(encrypted) => encrypted,
+                    None => break 'served,
+                },
+                None => (Stream::Plain(stream), place),
+            };
+            ready(&shared, stream, place, serves).await;
+        }
+        shared.metrics.open.decrement(1.0);
+    }
+}
+
+fn ready<P: Protocol>(shared: &Shared<P>, stream: Stream, place: Place, serves: Serves) -> impl Future<Output = ()> + Send {
+    place.seat.ended();
+    shared.protocol.serve(stream, place, serves, &shared.closing)
+}
+
+/// `None` where the connection has ended with it.
+async fn handshake<P: Protocol>(shared: &Shared<P>, tls: &Tls, stream: TcpStream, place: Place) -> Option<(Stream, Place)> {
+    match tls.accept(stream, &place, &shared.closing).await {
+        Handshake::Done(stream) => return Some((stream, place)),
         Handshake::Plain(stream) => {
             drop(place);
-            closing.refuse(stream, &protocol.refusal_without_tls()).await;
+            shared.closing.refuse(stream, &shared.protocol.refusal_without_tls()).await;
         }
         Handshake::Failed(error) => {
-            metrics.failed_handshakes.increment(1);
+            shared.metrics.failed_handshakes.increment(1);
             tracing::debug!(%error, "a TLS handshake failed");
         }
         Handshake::Gone => {}
     }
-    metrics.open.decrement(1.0);
+    None
 }
