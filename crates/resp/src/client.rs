@@ -2,12 +2,11 @@
 
 use std::{net::SocketAddr, time::Instant};
 
-use bytes::Bytes;
 use kvstore_types::Consistency;
 
 use crate::{databases::Database, reply::Version};
 
-/// A connection's settings. A transaction works on a copy, since it may be repeated.
+/// A connection's settings. They are copied on write: CLIENT LIST shares them, and a transaction may be repeated.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     pub(crate) id: u64,
@@ -20,7 +19,7 @@ pub(crate) struct Client {
     /// Set by CLIENT NO-EVICT: it keeps its place while it is idle.
     pub(crate) keeps_place: bool,
     /// The password of the last AUTH that succeeded, and its token's name.
-    pub(crate) token: Option<Bytes>,
+    pub(crate) token: Option<Box<[u8]>>,
     pub(crate) user: Box<str>,
     pub(crate) name: Box<str>,
     pub(crate) library: Box<str>,

@@ -1,6 +1,6 @@
 //! What a command is: its row in the table, and the context in which it runs. It knows no command in particular.
 
-use std::{collections::HashMap, time::Instant};
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use kvstore_service::{Need, View};
@@ -138,14 +138,16 @@ impl Table {
 
     /// A command with its place in the table.
     pub(crate) fn find(&self, name: &[u8]) -> Option<(usize, &'static Spec)> {
-        let mut buffer = [0; 16];
-        let lowered = buffer.get_mut(..name.len())?;
-        lowered.copy_from_slice(name);
-        lowered.make_ascii_lowercase();
-        let place = match &*lowered {
-            b"get" => 0,
-            b"set" => 1,
-            name => *self.places.get(name)?,
+        let place = match name {
+            b"GET" | b"get" => 0,
+            b"SET" | b"set" => 1,
+            _ => {
+                let mut buffer = [0; 16];
+                let lowered = buffer.get_mut(..name.len())?;
+                lowered.copy_from_slice(name);
+                lowered.make_ascii_lowercase();
+                *self.places.get(&*lowered)?
+            }
         };
         Some((place, self.specs.get(place)?))
     }
@@ -155,13 +157,18 @@ impl Table {
 pub(crate) struct Context<'a> {
     pub(crate) node: &'a Node,
     pub(crate) table: &'static Table,
-    pub(crate) client: &'a mut Client,
+    pub(crate) client: &'a mut Arc<Client>,
     pub(crate) view: &'a mut View,
     /// When a script or a listing gives up.
     pub(crate) deadline: Instant,
 }
 
 impl Context<'_> {
+    /// The client's settings, to be changed.
+    pub(crate) fn settings(&mut self) -> &mut Client {
+        Arc::make_mut(self.client)
+    }
+
     /// The key of a name in the client's database.
     pub(crate) fn key(&self, name: &[u8]) -> Result<Key, Failure> {
         self.client.database.key(name)

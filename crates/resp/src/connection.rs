@@ -1,6 +1,6 @@
 //! `Connection`: a client's state between its commands, and the way of each reply: to the metrics, the request log and the socket.
 
-use std::{collections::HashSet, io, ops::Range, sync::Arc};
+use std::{collections::HashSet, io, ops::Range, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use kvstore_service::{Caller, CallerCache, Reservation};
@@ -8,7 +8,7 @@ use kvstore_types::{Key, Revision};
 
 use crate::{
     channels::{Mailbox, Topic},
-    client::Client,
+    client::{Client, Replies},
     command::{Answer, Call, Keys, Spec},
     error::{Failure, shown},
     metrics::Metrics,
@@ -88,11 +88,13 @@ pub(crate) struct Connection<'a> {
     pub(crate) node: &'a Arc<Node>,
     pub(crate) metrics: &'a Metrics,
     pub(crate) socket: Socket,
-    pub(crate) client: Client,
+    pub(crate) client: Arc<Client>,
     pub(crate) callers: CallerCache,
     pub(crate) queue: Option<Box<Queue>>,
     pub(crate) watched: Option<Box<Watched>>,
     pub(crate) subscriptions: Option<Box<Subscriptions>>,
+    /// Since when the rest of a command is awaited.
+    pub(crate) incomplete_since: Option<Instant>,
     /// It ends once its replies are sent.
     pub(crate) is_ending: bool,
 }
@@ -110,7 +112,7 @@ impl Connection<'_> {
 
     /// Shows the client's settings to CLIENT LIST.
     pub(crate) fn register(&self) {
-        self.node.clients.lock().insert(self.client.id, Box::new(self.client.clone()));
+        self.node.clients.lock().insert(self.client.id, Arc::clone(&self.client));
     }
 
     /// Answers a command.
@@ -119,7 +121,8 @@ impl Connection<'_> {
         let error = if let Reply::Error(text) = &reply { text.split(|byte| *byte == b' ').next() } else { None };
         self.metrics.count(request.place, error.is_some(), 1);
         self.log(request, error);
-        if self.client.takes_reply() { self.socket.send(reply, self.client.version).await } else { Ok(()) }
+        let takes_reply = self.client.replies == Replies::On || Arc::make_mut(&mut self.client).takes_reply();
+        if takes_reply { self.socket.send(reply, self.client.version).await } else { Ok(()) }
     }
 
     /// Counts and logs commands of one name whose replies are in the socket's buffer already.

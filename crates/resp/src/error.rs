@@ -70,10 +70,24 @@ impl Failure {
     pub(crate) fn is_about_the_whole_run(&self) -> bool {
         let Self::Refused(error) = self else { return matches!(self, Self::Limit(_)) };
         match &**error {
-            ViewError::Service(error) if error.is_retryable() => false,
-            ViewError::Service(ServiceError::Refused(pending)) => pending.clone().report().class == RefusalClass::NoSpace,
+            ViewError::Service(error @ ServiceError::Refused(_)) => error.may_succeed_in_parts(),
             _ => true,
         }
+    }
+
+    /// Whether a command failed for the room that those before it in its transaction have taken.
+    pub(crate) fn is_for_want_of_room(&self) -> bool {
+        let Self::Refused(error) = self else { return false };
+        !matches!(&**error, ViewError::Service(error) if !error.may_succeed_in_parts())
+    }
+
+    pub(crate) fn is_too_large_to_read(&self) -> bool {
+        matches!(self, Self::Refused(error) if matches!(&**error, ViewError::Service(error) if error.is_too_large_to_read()))
+    }
+
+    /// The memory that it keeps, about. A script's error is as long as the script likes.
+    pub(crate) fn weight(&self) -> usize {
+        if let Self::Text(text) = self { text.len() } else { 0 }
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! It knows neither HTTP nor a backend. `pipeline.rs` cuts what a connection receives into runs, and `commands/` has the table of commands.
 
+mod bulk_delete;
 mod channels;
 mod client;
 mod command;

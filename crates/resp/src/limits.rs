@@ -4,8 +4,10 @@ use std::time::Duration;
 
 /// Databases that SELECT takes.
 pub(crate) const DATABASES: u8 = 16;
-/// Arguments of a command, its name included: an MSET of as many keys as a batch takes.
-pub(crate) const ARGUMENTS_MAX: usize = 20_001;
+/// Arguments of a command, its name included: a DEL of about as many keys as KEYS gives.
+pub(crate) const ARGUMENTS_MAX: usize = 250_001;
+/// The same of all other commands: an MSET of as many keys as a batch takes.
+pub(crate) const OTHER_ARGUMENTS_MAX: usize = 20_001;
 /// The same before a client has shown a token.
 pub(crate) const ANONYMOUS_ARGUMENTS_MAX: usize = 10;
 /// Bytes of such a client's command.

@@ -30,8 +30,8 @@ pub(crate) struct Node {
     pub(crate) anonymous_budget: Budget,
     pub(crate) port: u16,
     pub(crate) started_at: Instant,
-    /// A copy of each connection's settings, by its id.
-    pub(crate) clients: Mutex<BTreeMap<u64, Box<Client>>>,
+    /// Each connection's settings, by its id.
+    pub(crate) clients: Mutex<BTreeMap<u64, Arc<Client>>>,
     /// The last key of each SCAN under way: clients take a cursor as a number, which can't hold a key.
     pub(crate) cursors: Mutex<Recent<u64, Key>>,
     /// By the SHA-1 of their texts.

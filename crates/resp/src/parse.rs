@@ -27,65 +27,84 @@ type Parsed<T> = Result<Option<T>, ProtocolError>;
 
 /// The parser of a connection.
 #[derive(Debug, Default)]
-pub(crate) struct Parser {
-    /// The arguments that have arrived of an incomplete command, counted from its first byte.
-    partial: Vec<Range<usize>>,
-    /// Where its next argument begins, and how many are missing.
-    resume: Option<(usize, usize)>,
+pub(crate) struct Parser(Option<Box<Incomplete>>);
+
+/// An array that has arrived in part. Its places count from its first byte.
+#[derive(Debug)]
+struct Incomplete {
+    arguments: Vec<Range<usize>>,
+    /// Where the next argument begins, and how many are missing.
+    next: (usize, usize),
 }
 
 impl Parser {
     /// Parses the command that begins at `start`, appends its arguments, and gives its end; `None` where it is incomplete. An empty
     /// command has no arguments. An inline command is unquoted in place.
     pub(crate) fn next(&mut self, input: &mut [u8], start: usize, bounds: Bounds, arguments: &mut Vec<Range<usize>>) -> Parsed<usize> {
-        let command = input.get_mut(start..).unwrap_or_default();
+        let (command, before) = (input.get_mut(start..).unwrap_or_default(), arguments.len());
         let length = match command.first() {
-            None => None,
-            Some(b'*') => self.array(command, bounds)?,
-            Some(_) => inline(command, bounds, &mut self.partial)?,
+            None => Ok(None),
+            Some(b'*') => self.array(command, bounds, arguments),
+            Some(_) => inline(command, bounds, arguments),
         };
-        if length.is_some() {
-            arguments.extend(self.partial.drain(..).map(|argument| start + argument.start..start + argument.end));
-        }
-        Ok(length.map(|length| start + length))
+        let Ok(Some(length)) = length else {
+            arguments.truncate(before);
+            return length;
+        };
+        arguments.iter_mut().skip(before).for_each(|argument| *argument = start + argument.start..start + argument.end);
+        Ok(Some(start + length))
     }
 
-    /// Frees its memory, between two commands.
-    pub(crate) fn shrink(&mut self) {
-        self.partial.shrink_to(4);
-    }
-
-    fn array(&mut self, input: &[u8], bounds: Bounds) -> Parsed<usize> {
-        let (mut at, mut missing) = match self.resume.take() {
-            Some(resume) => resume,
-            None => {
-                let Some((count, at)) = length(input, 1, "invalid multibulk length")? else { return Ok(None) };
-                (at, usize::try_from(count).unwrap_or(0))
+    fn array(&mut self, input: &[u8], bounds: Bounds, arguments: &mut Vec<Range<usize>>) -> Parsed<usize> {
+        if let Some(mut incomplete) = self.0.take() {
+            let end = bulks(input, &mut incomplete.next, bounds, &mut incomplete.arguments)?;
+            match end {
+                Some(_) => arguments.append(&mut incomplete.arguments),
+                None => self.0 = Some(incomplete),
             }
-        };
-        if missing > bounds.arguments {
+            return Ok(end);
+        }
+        let Some((count, at)) = length(input, 1, "invalid multibulk length")? else { return Ok(None) };
+        let (mut next, before) = ((at, usize::try_from(count).unwrap_or(0)), arguments.len());
+        if next.1 > bounds.arguments {
             return Err(malformed(&format!("invalid multibulk length; a command has at most {} arguments here", bounds.arguments)));
         }
-        while missing > 0 {
-            let Some(argument) = bulk(input, at, bounds)? else {
-                self.resume = Some((at, missing));
-                return Ok(None);
-            };
-            at = argument.end + 2;
-            missing -= 1;
-            self.partial.push(argument);
+        let end = bulks(input, &mut next, bounds, arguments)?;
+        if end.is_none() {
+            self.0 = Some(Box::new(Incomplete { arguments: arguments.split_off(before), next }));
         }
-        Ok(Some(at))
+        Ok(end)
     }
+}
+
+/// Appends the arguments that are missing, as far as they have arrived. Gives the end of the last one.
+#[inline]
+fn bulks(input: &[u8], (at, missing): &mut (usize, usize), bounds: Bounds, arguments: &mut Vec<Range<usize>>) -> Parsed<usize> {
+    while *missing > 0 {
+        let Some(argument) = bulk(input, *at, bounds)? else { return Ok(None) };
+        (*at, *missing) = (argument.end + 2, *missing - 1);
+        arguments.push(argument);
+    }
+    Ok(Some(*at))
 }
 
 fn malformed(text: &str) -> ProtocolError {
     ProtocolError::Malformed(format!("ERR Protocol error: {text}"))
 }
 
-/// The number that begins at `at`, and the end of its line.
+/// The number that begins at `at`, and the end of its line. Most have one or two digits.
+#[inline]
 fn length(input: &[u8], at: usize, fault: &str) -> Parsed<(i64, usize)> {
     let rest = input.get(at..).unwrap_or_default();
+    match *rest {
+        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some(((ones - b'0').into(), at + 3))),
+        [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some((((tens - b'0') * 10 + (ones - b'0')).into(), at + 4))),
+        _ => long_length(rest, at, fault),
+    }
+}
+
+#[inline(never)]
+fn long_length(rest: &[u8], at: usize, fault: &str) -> Parsed<(i64, usize)> {
     let Some(digits) = rest.iter().take(LENGTH_LINE_BYTES_MAX).position(|byte| *byte == b'\r') else {
         return if rest.len() < LENGTH_LINE_BYTES_MAX { Ok(None) } else { Err(malformed(fault)) };
     };

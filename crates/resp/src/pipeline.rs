@@ -7,13 +7,14 @@ use kvstore_service::{Caller, Demand, Session};
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 
 use crate::{
+    bulk_delete::{delete_all, flush},
     channels::Topic,
     client::{Client, Replies},
     command::{Call, Kind, Spec},
     commands::check_subcommand,
     connection::{Connection, Request},
     error::Failure,
-    limits::RUN_KEYS_MAX,
+    limits::{OTHER_ARGUMENTS_MAX, RUN_KEYS_MAX},
     reply::{Reply, Version},
     runs::Answers,
 };
@@ -82,6 +83,9 @@ impl Connection<'_> {
     /// A command's row and its caller, where the connection may send it now.
     fn permit(&mut self, request: &Request<'_>) -> Result<(&'static Spec, Arc<Caller>), Failure> {
         let spec = request.valid_spec().ok_or_else(|| request.fault())?;
+        if request.words.len() > OTHER_ARGUMENTS_MAX && !matches!(spec.name, "del" | "unlink") {
+            return Err(Failure::Limit("the command has too many arguments; send fewer at a time"));
+        }
         check_subcommand(spec.name, request.word(1), request.words.len())?;
         let caller = match spec.name {
             "auth" | "hello" | "quit" | "reset" => Arc::clone(Caller::anonymous()),
@@ -122,7 +126,10 @@ impl Connection<'_> {
         let answers = match (call.spec.kind, call.spec.name) {
             _ if is_queued => one(self.enqueue(call).inspect_err(|_| self.abort())),
             (Kind::Mode, _) => self.change_mode(session, caller, call).await,
-            (Kind::Flush, _) => one(self.flush(session, caller, &call).await),
+            (Kind::Flush, _) => one(flush(session, caller, self.client.database, &call).await),
+            (_, "del" | "unlink") if call.arguments.len() > RUN_KEYS_MAX => {
+                one(delete_all(session, caller, self.client.database, &call).await)
+            }
             (_, "unwatch") => {
                 self.watched = None;
                 one(Ok(Reply::OK))
@@ -158,7 +165,7 @@ impl Connection<'_> {
             "reset" => {
                 self.unsubscribe_all();
                 (self.queue, self.watched) = (None, None);
-                self.client = Client::new(self.client.id, self.client.peer, self.client.connected_at);
+                self.client = Arc::new(Client::new(self.client.id, self.client.peer, self.client.connected_at));
                 self.register();
                 Ok(Reply::status("RESET"))
             }

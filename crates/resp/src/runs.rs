@@ -8,16 +8,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_service::{BatchAnswer, BatchItem, Caller, Need, Reason, Reservation, Right, Session, Transaction};
-use kvstore_types::{Consistency, Edit, Expiry, Item, Key, Mutation, Patch, Projection, Unfit, WriteBatch, limits::BATCH_ITEMS_MAX};
+use kvstore_service::{BatchAnswer, BatchItem, Caller, Need, Reason, Reservation, Session, Transaction};
+use kvstore_types::{Edit, Expiry, Item, Key, Mutation, Patch, Unfit, WriteBatch};
 
 use crate::{
     command::{Answer, Call, Context, Kind, whole_number},
-    commands::{TABLE, flushed_databases, increment_of, plain_puts},
+    commands::{TABLE, increment_of, plain_puts},
     connection::{Connection, Request},
     error::{Failure, NOT_INTEGER, OVERFLOW, REPLY_TOO_LARGE},
     limits::{INCREMENT_RETRIES_MAX, LISTING_TIME_MAX, REPLIES_BYTES_MAX, RETRIES_MAX, SEND_BYTES, TRANSACTION_TIME_MAX},
-    listing::Listing,
     reply::{Reply, write_value},
 };
 
@@ -41,7 +40,7 @@ impl Answers {
                 Err(failure) if undoes_all(&failure) => return Err(failure),
                 answer => answer,
             };
-            bytes += answer.as_ref().map_or(0, Reply::weight);
+            bytes += answer.as_ref().map_or_else(Failure::weight, Reply::weight);
             if bytes > REPLIES_BYTES_MAX {
                 return Err(REPLY_TOO_LARGE);
             }
@@ -113,11 +112,15 @@ impl Connection<'_> {
         let mut runs = vec![requests];
         while let Some(run) = runs.pop() {
             let calls: Vec<Call> = run.iter().filter_map(Request::call).collect();
-            let keys = calls.iter().flat_map(|call| call.keys(self.client.database)).collect();
-            let mut view = session.snapshot(caller, keys, self.client.consistency).await.map_err(Failure::from);
+            let (database, consistency) = (self.client.database, self.client.consistency);
+            let keys = || calls.iter().flat_map(|call| call.keys(database)).collect();
+            let mut view = session.snapshot(caller, keys(), consistency).await.map_err(Failure::from);
             if run.len() > 1 && view.as_ref().is_err_and(Failure::is_about_the_whole_run) {
                 runs.extend(run.chunks(1).rev());
                 continue;
+            }
+            if view.as_ref().is_err_and(Failure::is_too_large_to_read) {
+                view = session.view_key_by_key(caller, keys(), consistency).await.map_err(Failure::from);
             }
             let _waiting = session.pause();
             for (request, call) in run.iter().zip(&calls) {
@@ -160,23 +163,23 @@ impl Connection<'_> {
                 retries: if increments.is_some() { INCREMENT_RETRIES_MAX } else { RETRIES_MAX },
                 time: if is_script { TRANSACTION_TIME_MAX } else { LISTING_TIME_MAX },
             };
-            let answers =
-                match (self.transact(session, caller, plan, |context, calls| Answers::of(context, calls, |_| false)).await, increments) {
-                    (Ok(Some(answers)), _) => answers,
-                    (Ok(None), Some(increments)) => {
-                        let mut answers = Vec::new();
-                        for (request, by) in run.iter().zip(increments) {
-                            answers.push(self.increment(session, request.word(1), by).await);
-                        }
-                        Answers::new(answers)
+            let body = |context: &mut Context<'_>, calls: &[Call]| Answers::of(context, calls, Failure::is_for_want_of_room);
+            let answers = match (self.transact(session, caller, plan, body).await, increments) {
+                (Ok(Some(answers)), _) => answers,
+                (Ok(None), Some(increments)) => {
+                    let mut answers = Vec::new();
+                    for (request, by) in run.iter().zip(increments) {
+                        answers.push(self.increment(session, request.word(1), by).await);
                     }
-                    (Ok(None), None) => Answers::new(vec![Err(Reason::Contention.into()); run.len()]),
-                    (Err(failure), _) if run.len() > 1 && failure.is_about_the_whole_run() => {
-                        runs.extend(run.chunks(1).rev());
-                        continue;
-                    }
-                    (Err(failure), _) => Answers::new(vec![Err(failure); run.len()]),
-                };
+                    Answers::new(answers)
+                }
+                (Ok(None), None) => Answers::new(vec![Err(Reason::Contention.into()); run.len()]),
+                (Err(failure), _) if run.len() > 1 && failure.is_about_the_whole_run() => {
+                    runs.extend(run.chunks(1).rev());
+                    continue;
+                }
+                (Err(failure), _) => Answers::new(vec![Err(failure); run.len()]),
+            };
             let Answers { all, share: _share } = answers;
             let _waiting = session.pause();
             for (request, answer) in run.iter().zip(all) {
@@ -204,9 +207,9 @@ impl Connection<'_> {
         }
         let may_block = calls.iter().any(|call| call.spec.may_block());
         let transaction = Transaction { caller: Arc::clone(caller), keys, steps: calls.len(), may_block, retries };
-        let (node, before) = (Arc::clone(self.node), self.client.clone());
+        let (node, before) = (Arc::clone(self.node), Arc::clone(&self.client));
         let closure = move |view: &mut _| {
-            let mut client = before.clone();
+            let mut client = Arc::clone(&before);
             let result =
                 body(&mut Context { node: &node, table: &TABLE, client: &mut client, view, deadline: Instant::now() + time }, &calls);
             result.map(|result| (result, client))
@@ -230,26 +233,5 @@ impl Connection<'_> {
             BatchAnswer::Unfit(unfit) if unfit.iter().any(|item| item.reason == Unfit::SumTooLarge) => Err(OVERFLOW),
             BatchAnswer::Unfit(_) | BatchAnswer::ConditionFailed(_) => Err(NOT_INTEGER),
         }
-    }
-
-    /// FLUSHDB or FLUSHALL by itself: a batch at a time, however many keys there are.
-    pub(crate) async fn flush(&self, session: &Session<'_>, caller: &Caller, call: &Call) -> Answer {
-        let mut deleted = 0;
-        for database in flushed_databases(call.spec.name, &call.arguments, self.client.database)? {
-            let mut listing = Listing::new(caller, Right::Write, database, "", None)?;
-            while let Some(query) = listing.query(BATCH_ITEMS_MAX, Projection::Header) {
-                let page = session.read_range(&query, Consistency::Linearizable).await?;
-                let keys = page.page.entries.into_iter().map(|entry| entry.key).filter(|key| listing.shows(key));
-                if let Ok(batch) =
-                    WriteBatch::new(keys.map(|key| Item { key, mutation: Mutation::Delete, condition: None }).collect(), None)
-                {
-                    deleted += batch.items().len();
-                    session.batch(batch).await?;
-                }
-                listing.advance(page.page.next);
-            }
-        }
-        tracing::info!(by = caller.name(), command = call.spec.name, deleted, "a range of keys was deleted");
-        Ok(Reply::OK)
     }
 }

@@ -14,7 +14,7 @@ use std::{
     time::Instant,
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either};
 use kvstore_net::{Closing, End, ListenerOptions, Place, Protocol, Serves, Stream, Watch, listen};
 use kvstore_service::{CallerCache, Reason, Service};
 use tokio::net::TcpListener;
@@ -52,12 +52,13 @@ impl Resp {
         let connection = Box::new(Connection {
             node: &self.node,
             metrics: &self.metrics,
-            client: Client::new(self.last_id.fetch_add(1, Ordering::Relaxed) + 1, stream.peer_addr().ok(), Instant::now()),
+            client: Arc::new(Client::new(self.last_id.fetch_add(1, Ordering::Relaxed) + 1, stream.peer_addr().ok(), Instant::now())),
             socket: Socket::new(stream, Arc::clone(&watch.seat), &self.node.anonymous_budget),
             callers: CallerCache::default(),
             queue: None,
             watched: None,
             subscriptions: None,
+            incomplete_since: None,
             is_ending: false,
         });
         connection.register();
@@ -66,19 +67,22 @@ impl Resp {
 }
 
 impl Protocol for Resp {
-    // No `async fn`, which would keep its arguments twice for as long as the connection is idle.
+    // An idle connection is its task and this future. Apart they fit smaller blocks of the allocator, since a task is aligned.
     fn serve(&self, stream: Stream, place: Place, serves: Serves, closing: &Closing) -> impl Future<Output = ()> + Send {
+        if serves == Serves::Probes {
+            return Either::Left(Box::pin(async move {
+                let _place = place;
+                closing.refuse(stream, &self.refusal()).await;
+            }));
+        }
         let watch = Watch::new(&place);
         let mut connection = self.connection(stream, &watch);
-        async move {
-            if serves == Serves::Probes {
-                return Box::pin(closing.refuse(&mut connection.socket.stream, &self.refusal())).await;
-            }
-            let end = closing.drive(&place, &watch, &mut pin!(connection.serve(&watch, closing)), |_| ()).await;
-            if matches!(end, End::Protocol(Ok(()))) {
-                Box::pin(closing.refuse(&mut connection.socket.stream, b"")).await;
-            }
-        }
+        Either::Right(Box::pin(async move {
+            let End::Protocol(Ok(())) = closing.drive(&place, &watch, &mut pin!(connection.serve(&watch, closing)), |_| ()).await else {
+                return;
+            };
+            Box::pin(closing.refuse(&mut connection.socket.stream, b"")).await;
+        }))
     }
 
     fn refusal(&self) -> Vec<u8> {
@@ -97,34 +101,39 @@ impl Protocol for Resp {
 
 impl Connection<'_> {
     /// `Ok` where the server ends the connection, and the client is still to read the last reply.
-    async fn serve(&mut self, watch: &Watch, closing: &Closing) -> io::Result<()> {
-        let (mut parser, mut incomplete_since) = (Parser::default(), None);
-        while !self.is_ending && !closing.is_draining() {
-            if self.socket.input.is_empty() && self.subscriptions.is_none() {
-                if self.queue.is_none() && self.watched.is_none() && !self.client.keeps_place {
-                    watch.seat.ended();
+    #[expect(clippy::manual_async_fn, reason = "an `async fn` would keep its arguments twice for as long as the connection is idle")]
+    fn serve(&mut self, watch: &Watch, closing: &Closing) -> impl Future<Output = io::Result<()>> + Send {
+        async move {
+            let mut parser = Parser::default();
+            while !self.is_ending && !closing.is_draining() {
+                if self.socket.input.is_empty() && self.subscriptions.is_none() {
+                    if self.queue.is_none() && self.watched.is_none() && !self.client.keeps_place {
+                        watch.seat.ended();
+                    }
+                    poll_fn(|cx| self.poll_receive(cx, closing)).await?;
+                } else if self.socket.input.is_empty() || self.incomplete_since.is_some() {
+                    Box::pin(self.wait(watch, closing)).await?;
+                } else {
+                    tokio::task::yield_now().await;
                 }
-                parser.shrink();
-                poll_fn(|cx| self.poll_receive(cx, closing)).await?;
-            } else if self.socket.input.is_empty() || incomplete_since.is_some() {
-                Box::pin(self.wait(watch, closing, incomplete_since)).await?;
-            } else {
-                tokio::task::yield_now().await;
+                watch.begin();
+                // Boxed, so that an idle connection does not hold its memory.
+                let has_answered = Box::pin(self.turn(&mut parser)).await?;
+                self.incomplete_since =
+                    (!has_answered && !self.socket.input.is_empty()).then(|| self.incomplete_since.unwrap_or_else(Instant::now));
             }
-            watch.begin();
-            // Boxed, so that an idle connection does not hold its memory.
-            let has_answered = Box::pin(self.turn(&mut parser)).await?;
-            incomplete_since = (!has_answered && !self.socket.input.is_empty()).then(|| incomplete_since.unwrap_or_else(Instant::now));
+            Box::pin(self.socket.finish()).await
         }
-        Ok(())
     }
 
     fn poll_receive(&mut self, cx: &mut std::task::Context<'_>, closing: &Closing) -> Poll<io::Result<()>> {
+        self.socket.send_backlog(cx)?;
         if closing.is_draining() { Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())) } else { self.socket.poll_receive(cx) }
     }
 
     /// Waits for the rest of a command, or as a subscriber for a command or a message.
-    async fn wait(&mut self, watch: &Watch, closing: &Closing, incomplete_since: Option<Instant>) -> io::Result<()> {
+    async fn wait(&mut self, watch: &Watch, closing: &Closing) -> io::Result<()> {
+        let incomplete_since = self.incomplete_since;
         let subscriber =
             self.subscriptions.as_ref().map(|subscriptions| (Arc::clone(&subscriptions.mailbox), Arc::clone(&subscriptions.caller)));
         let message = async {

@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use kvstore_net::{Seat, Stream};
 use kvstore_service::{Budget, Reservation};
 use tokio::{
@@ -36,17 +36,29 @@ pub(crate) struct Socket {
     share: Reservation,
     /// How much is received while the client does not read. Many send a whole pipeline first.
     read_ahead_bytes: usize,
+    backlog: Option<Box<Backlog>>,
+    /// What a backlog takes its memory from; `None` where there is to be none.
+    backlog_budget: Option<Budget>,
+}
+
+/// Replies that the client has not taken while it goes on sending. They are never more than the commands that wait, so a long pipeline
+/// of writes, whose replies are short, is served as it comes.
+struct Backlog {
+    bytes: BytesMut,
+    share: Reservation,
 }
 
 impl Socket {
     pub(crate) fn new(stream: Stream, seat: Arc<Seat>, budget: &Budget) -> Self {
-        Self { stream, seat, input: BytesMut::new(), output: Vec::new(), received: 0, share: budget.nothing(), read_ahead_bytes: 0 }
+        let (input, output, share) = (BytesMut::new(), Vec::new(), budget.nothing());
+        Self { stream, seat, input, output, received: 0, share, read_ahead_bytes: 0, backlog: None, backlog_budget: None }
     }
 
     /// Takes its memory from another budget from now on, and reads ahead so far.
     pub(crate) fn trust(&mut self, budget: &Budget, read_ahead_bytes: usize) {
         if self.read_ahead_bytes != read_ahead_bytes {
             (self.share, self.read_ahead_bytes) = (budget.nothing(), read_ahead_bytes);
+            self.backlog_budget = Some(budget.clone());
         }
     }
 
@@ -90,6 +102,20 @@ impl Socket {
         Ok(())
     }
 
+    /// Sends the last replies.
+    pub(crate) async fn finish(&mut self) -> io::Result<()> {
+        self.backlog_budget = None;
+        self.flush().await
+    }
+
+    /// Sends as much of the backlog as the client takes now.
+    pub(crate) fn send_backlog(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.backlog.is_some() {
+            let _ = self.poll_write(cx, &mut &[][..])?;
+        }
+        Ok(())
+    }
+
     pub(crate) const fn is_full(&self) -> bool {
         self.output.len() >= SEND_BYTES
     }
@@ -121,7 +147,7 @@ impl Socket {
     }
 
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
-        if !self.output.is_empty() {
+        if !self.output.is_empty() || self.backlog.is_some() {
             let output = std::mem::take(&mut self.output);
             self.write(&output).await?;
             self.output = output;
@@ -136,12 +162,19 @@ impl Socket {
         }
         let mut timeout = pin!(tokio::time::sleep(SEND_TIMEOUT));
         let done = poll_fn(|cx| {
-            let before = (bytes.len(), self.received);
+            let before = (bytes.len() + self.backlog_bytes(), self.received);
             if let Poll::Ready(done) = self.poll_write(cx, &mut bytes) {
                 return Poll::Ready(done);
             }
-            while self.input.len() < self.read_ahead_bytes && matches!(self.poll_receive(cx), Poll::Ready(Ok(()))) {}
-            if before != (bytes.len(), self.received) {
+            loop {
+                if self.defer(bytes) {
+                    return Poll::Ready(Ok(()));
+                }
+                if self.input.len() >= self.read_ahead_bytes || !matches!(self.poll_receive(cx), Poll::Ready(Ok(()))) {
+                    break;
+                }
+            }
+            if before != (bytes.len() + self.backlog_bytes(), self.received) {
                 self.seat.goes_on();
                 timeout.as_mut().reset(Instant::now() + SEND_TIMEOUT);
             }
@@ -153,13 +186,40 @@ impl Socket {
         done
     }
 
-    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &mut &[u8]) -> Poll<io::Result<()>> {
-        while !bytes.is_empty() {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, bytes))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => *bytes = bytes.get(written..).unwrap_or_default(),
-            }
-        }
-        Pin::new(&mut self.stream).poll_flush(cx)
+    fn backlog_bytes(&self) -> usize {
+        self.backlog.as_ref().map_or(0, |backlog| backlog.bytes.len())
     }
+
+    /// Appends bytes to the backlog, where it has room for them.
+    fn defer(&mut self, bytes: &[u8]) -> bool {
+        let length = self.backlog_bytes() + bytes.len();
+        let Some(budget) = self.backlog_budget.as_ref().filter(|_| length.max(TURN_BYTES_MAX) <= self.input.len()) else { return false };
+        let backlog = self.backlog.get_or_insert_with(|| Box::new(Backlog { bytes: BytesMut::new(), share: budget.nothing() }));
+        let has_room = backlog.share.set(backlog.share.bytes().max(length as u64 * COPIES));
+        if has_room {
+            backlog.bytes.extend_from_slice(bytes);
+        }
+        has_room
+    }
+
+    /// Writes the backlog, then these bytes.
+    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &mut &[u8]) -> Poll<io::Result<()>> {
+        if let Some(backlog) = &mut self.backlog {
+            ready!(poll_write_all(&mut self.stream, cx, &mut backlog.bytes))?;
+        }
+        ready!(poll_write_all(&mut self.stream, cx, bytes))?;
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        self.backlog = None;
+        Poll::Ready(Ok(()))
+    }
+}
+
+fn poll_write_all(stream: &mut Stream, cx: &mut Context<'_>, bytes: &mut impl Buf) -> Poll<io::Result<()>> {
+    while bytes.has_remaining() {
+        match ready!(Pin::new(&mut *stream).poll_write(cx, bytes.chunk()))? {
+            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+            written => bytes.advance(written),
+        }
+    }
+    Poll::Ready(Ok(()))
 }

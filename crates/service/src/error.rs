@@ -1,6 +1,6 @@
 //! Errors of the service tier.
 
-use kvstore_storage::{Reason, StoreError};
+use kvstore_storage::{Reason, RefusalClass, StoreError};
 
 use crate::{PendingRefusal, Right};
 
@@ -65,6 +65,19 @@ impl ServiceError {
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.0.is_retryable())
+    }
+
+    /// Whether nothing was applied, and a part of the request may succeed by itself: a smaller one, or a delete on a full disk.
+    #[must_use]
+    pub fn may_succeed_in_parts(&self) -> bool {
+        matches!(self, Self::Refused(PendingRefusal(refusal)) if refusal.class != RefusalClass::OutcomeUnknown
+            && (refusal.class == RefusalClass::NoSpace || matches!(refusal.reason, Reason::MemoryFull | Reason::LeaderOutdated)))
+    }
+
+    /// Whether the values of a read are more than one snapshot holds.
+    #[must_use]
+    pub const fn is_too_large_to_read(&self) -> bool {
+        matches!(self, Self::Store(StoreError::TooLarge { .. }))
     }
 
     /// A store answered a write with an outcome that the write can't have.

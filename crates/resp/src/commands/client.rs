@@ -27,8 +27,8 @@ fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Resu
         return Err(WRONG_PASSWORD);
     }
     // A server without tokens takes any password, and keeps none.
-    context.client.token = context.node.service.known_tokens().has_own().then(|| Bytes::copy_from_slice(password));
-    context.client.user = caller.name().into();
+    context.settings().token = context.node.service.known_tokens().has_own().then(|| password.into());
+    context.settings().user = caller.name().into();
     Ok(())
 }
 
@@ -73,9 +73,9 @@ pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
         caller => caller?,
     };
     if let Some(name) = name {
-        context.client.name = name;
+        context.settings().name = name;
     }
-    context.client.version = version;
+    context.settings().version = version;
     Ok(Reply::map([
         ("server", Reply::bulk("redis")),
         ("version", Reply::bulk(REDIS_VERSION)),
@@ -89,17 +89,17 @@ pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 
 pub(super) fn select(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([number], _) = split(arguments)?;
-    context.client.database = Database::parse(number)?;
+    context.settings().database = Database::parse(number)?;
     Ok(Reply::OK)
 }
 
 pub(super) fn readonly(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
-    context.client.consistency = Consistency::Stale;
+    context.settings().consistency = Consistency::Stale;
     Ok(Reply::OK)
 }
 
 pub(super) fn readwrite(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
-    context.client.consistency = Consistency::Linearizable;
+    context.settings().consistency = Consistency::Linearizable;
     Ok(Reply::OK)
 }
 
@@ -124,7 +124,7 @@ fn switch(argument: &[u8]) -> Result<bool, Failure> {
 
 pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([subcommand], arguments) = split(arguments)?;
-    let client = &mut *context.client;
+    let client = context.settings();
     match (word(subcommand).as_str(), arguments) {
         ("id", []) => return Ok(Reply::Integer(client.id.cast_signed())),
         ("info", []) => return Ok(Reply::Text(client.line().into())),

@@ -100,7 +100,8 @@ pub(super) fn ttl(context: &mut Context<'_>, unit: Unit, arguments: &[Bytes]) ->
     let ([name], _) = split(arguments)?;
     let Some(content) = context.view.get(&context.key(name)?, Projection::Header)? else { return Ok(Reply::Integer(-2)) };
     let Some(ttl) = content.ttl else { return Ok(Reply::Integer(-1)) };
-    let millis = expires_ms(context, ttl) - if unit.is_absolute { 0 } else { context.now_ms() };
+    // A node's clock may be ahead of its database's, and a negative number means "absent" or "never".
+    let millis = (expires_ms(context, ttl) - if unit.is_absolute { 0 } else { context.now_ms() }).max(0);
     Ok(Reply::Integer((millis + unit.millis / 2) / unit.millis))
 }
 

@@ -97,6 +97,29 @@ local function handled(handler, succeeded, ...)
     return false, handler(...)
 end
 
+-- Luau looks at the time in calls, loops and patterns alone. These functions could run for hours without one.
+local find, sort = string.find, table.sort
+string.split, table.move = nil, nil
+
+function string.find(text, pattern, start, is_plain)
+    if type(pattern) ~= "string" or #pattern <= 256 or not is_plain and find(pattern, "[%^%$%*%+%?%.%(%[%%%-]") then
+        return find(text, pattern, start, is_plain)
+    end
+    local first, last = find(text, string.gsub(pattern, "%p", "%%%0") .. "()", start)
+    if first then
+        return first, last
+    end
+    return nil
+end
+
+local function is_less(a, b)
+    return a < b
+end
+
+function table.sort(list, comes_first)
+    return sort(list, comes_first or is_less)
+end
+
 local environment = {
     redis = table.freeze(redis),
     cjson = table.freeze({ encode = converter(encode), decode = converter(decode), null = null }),

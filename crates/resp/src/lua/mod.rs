@@ -104,7 +104,9 @@ pub(crate) fn run(context: &mut Context<'_>, invocation: &Invocation<'_>) -> Ans
         let interpreter = INTERPRETER.take().map_or_else(Interpreter::new, Ok).map_err(|error| format!("ERR {error}"))?;
         let result = context.atomically(|context| interpreter.run(context, invocation, heap));
         // A script's SELECT ends with it.
-        context.client.database = database;
+        if context.client.database != database {
+            context.settings().database = database;
+        }
         match result {
             Err(Interruption::OutOfMemory) => {}
             Err(Interruption::Failed(failure)) => return Err(failure),

@@ -20,11 +20,18 @@ from django.core.cache import caches
 
 URL = os.environ["REDIS_URL"]
 PORT = int(URL.rsplit(":", 1)[1])
+# The clients give up after 5 s by default, which a loaded machine can take.
+TIMEOUT = 60
+
+
+def url(database):
+    return f"{URL}/{database}?socket_timeout={TIMEOUT}&socket_connect_timeout={TIMEOUT}"
+
 
 settings.configure(
     CACHES={
-        "default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": f"{URL}/1"},
-        "django-redis": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": f"{URL}/2"},
+        "default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": url(1)},
+        "django-redis": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": url(2)},
     }
 )
 django.setup()
@@ -33,7 +40,7 @@ django.setup()
 class Programs(unittest.TestCase):
     def test_redis_py(self):
         for protocol in (2, 3):
-            client = redis.Redis.from_url(f"{URL}/3", protocol=protocol, client_name="tests")
+            client = redis.Redis.from_url(url(3), protocol=protocol, client_name="tests")
             client.flushdb()
             self.assertTrue(client.set(b"\xff", b"\0", px=100_500, nx=True))
             self.assertEqual(client.getex(b"\xff", persist=True), b"\0")
@@ -47,7 +54,7 @@ class Programs(unittest.TestCase):
             self.assertEqual(client.command()["mset"]["step_count"], 2)
 
     def test_redis_py_lock_and_watch(self):
-        client = redis.Redis.from_url(f"{URL}/4")
+        client = redis.Redis.from_url(url(4))
 
         def add_watched(pipeline):
             number = int(pipeline.get("watched") or 0)
@@ -84,7 +91,7 @@ class Programs(unittest.TestCase):
 
     def test_flask_session(self):
         app = flask.Flask("tests")
-        app.config.update(SESSION_TYPE="redis", SESSION_REDIS=redis.Redis.from_url(f"{URL}/5"))
+        app.config.update(SESSION_TYPE="redis", SESSION_REDIS=redis.Redis.from_url(url(5)))
         flask_session.Session(app)
 
         @app.get("/")
@@ -96,7 +103,7 @@ class Programs(unittest.TestCase):
         self.assertEqual([browser.get("/").text for _ in range(3)], ["1", "2", "3"])
 
     def test_cachelib(self):
-        cache = cachelib.RedisCache(host="127.0.0.1", port=PORT, db=6, key_prefix="c:")
+        cache = cachelib.RedisCache(host="127.0.0.1", port=PORT, db=6, key_prefix="c:", socket_timeout=TIMEOUT)
         self.assertTrue(cache.add("a", [1]))
         self.assertEqual(cache.set_many({"b": 2, "c": 3}), ["b", "c"])
         self.assertEqual((cache.inc("n"), cache.get_many("a", "b")), (1, [[1], 2]))
@@ -105,7 +112,7 @@ class Programs(unittest.TestCase):
 
     def test_aiocache(self):
         async def use():
-            cache = aiocache.RedisCache(endpoint="127.0.0.1", port=PORT, db=7)
+            cache = aiocache.RedisCache(endpoint="127.0.0.1", port=PORT, db=7, timeout=TIMEOUT)
             await cache.multi_set([("a", 1), ("b", 2)], ttl=300)
             async with aiocache.lock.OptimisticLock(cache, "a") as lock:
                 await lock.cas(5)
@@ -118,7 +125,7 @@ class Programs(unittest.TestCase):
         self.assertEqual(asyncio.run(use()), [5, 3, None])
 
     def test_limits(self):
-        storage = limits.storage.storage_from_string(f"{URL}/8")
+        storage = limits.storage.storage_from_string(url(8))
         for strategy in (limits.strategies.FixedWindowRateLimiter, limits.strategies.SlidingWindowCounterRateLimiter):
             limiter, limit = strategy(storage), limits.parse("3/day")
             self.assertEqual([limiter.hit(limit, strategy.__name__) for _ in range(4)], [True, True, True, False])

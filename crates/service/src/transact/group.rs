@@ -99,9 +99,9 @@ impl Transactions {
         let locks = Locks(self.clone(), jobs.iter().flat_map(Job::keys).cloned().collect());
         let Ok(runtime) = Handle::try_current() else { return };
         runtime.spawn(async move {
+            let is_shared = jobs.len() > 1;
             let result = locks.0.commit(&mut jobs).await;
-            if jobs.len() > 1 && result.as_ref().is_err_and(is_about_size) {
-                // One of them may fit alone, such as a delete on a full disk.
+            if is_shared && result.as_ref().is_err_and(ServiceError::may_succeed_in_parts) {
                 for job in jobs {
                     let mut alone = vec![job];
                     let result = locks.0.commit(&mut alone).await;
@@ -118,7 +118,12 @@ impl Transactions {
     async fn commit(&self, jobs: &mut Vec<Job>) -> Result<(), ServiceError> {
         for conflicts in 1.. {
             let Some(view) = self.read(jobs).await? else { break };
+            let is_shared = jobs.len() > 1;
             let view = self.run(view, jobs).await?;
+            if is_shared && view.is_full {
+                // The limits are those of one transaction. `start` runs each alone.
+                return Err(Reason::MemoryFull.into());
+            }
             if !view.is_torn {
                 let Some(batch) = view.into_batch() else { break };
                 if !matches!(self.service.write(&Arc::new(batch)).await?, Written::ConditionFailed(_)) {
@@ -190,11 +195,4 @@ fn run_in_turn(view: &mut View, jobs: &mut Vec<Job>) {
 
 fn finish(jobs: Vec<Job>, result: &Result<(), ServiceError>) {
     jobs.into_iter().for_each(|job| job.work.finish(result.clone().map(|()| true)));
-}
-
-/// Whether a group was not applied for what all its transactions need together.
-fn is_about_size(error: &ServiceError) -> bool {
-    matches!(error, ServiceError::Refused(pending)
-        if pending.0.class != kvstore_storage::RefusalClass::OutcomeUnknown
-            && matches!(pending.0.reason, Reason::DiskFull | Reason::MemoryFull | Reason::LeaderOutdated))
 }

@@ -74,21 +74,43 @@ impl Session<'_> {
     /// No memory is left for the values, or the store failed.
     pub async fn snapshot(&self, caller: &Arc<Caller>, keys: Vec<(Key, Need)>, consistency: Consistency) -> Result<View, ServiceError> {
         debug_assert!(std::ptr::eq(self.caller, &**caller), "the view is the session's");
-        let projection = if keys.iter().any(|(_, need)| *need == Need::Value) { Projection::Full } else { Projection::Header };
-        let mut keys: Vec<Key> = keys.into_iter().map(|(key, _)| key).filter(|key| self.caller.may_read(key)).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        let mut view = View::new(self, Arc::clone(caller));
-        if let [key] = &*keys {
-            view.insert(key, self.store.read(key, projection, consistency).await?);
-            return Ok(view);
+        if keys.len() < 2 {
+            return self.view_key_by_key(caller, keys, consistency).await;
         }
+        let (keys, _) = self.readable(keys);
+        let mut view = View::new(self, Arc::clone(caller));
         for keys in keys.chunks(READ_KEYS_MAX) {
             let Held { value: entries, share } = self.store.read_many(keys, consistency).await?;
             keys.iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
             view.shares.push(share);
         }
         Ok(view)
+    }
+
+    /// The same without a common snapshot, for values that are more than one holds.
+    ///
+    /// # Errors
+    /// No memory is left for the values, or the store failed.
+    pub async fn view_key_by_key(
+        &self,
+        caller: &Arc<Caller>,
+        keys: Vec<(Key, Need)>,
+        consistency: Consistency,
+    ) -> Result<View, ServiceError> {
+        let ((keys, projection), mut view) = (self.readable(keys), View::new(self, Arc::clone(caller)));
+        for key in &keys {
+            view.insert(key, self.store.read(key, projection, consistency).await?);
+        }
+        Ok(view)
+    }
+
+    /// Each key once that the caller may read, and what is needed of them.
+    fn readable(&self, keys: Vec<(Key, Need)>) -> (Vec<Key>, Projection) {
+        let projection = if keys.iter().any(|(_, need)| *need == Need::Value) { Projection::Full } else { Projection::Header };
+        let mut keys: Vec<Key> = keys.into_iter().map(|(key, _)| key).filter(|key| self.caller.may_read(key)).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        (keys, projection)
     }
 }
 

@@ -31,6 +31,9 @@ pub enum ViewError {
     /// The commit would not fit into a batch.
     #[error("a transaction takes at most {BATCH_ITEMS_MAX} keys")]
     TooManyKeys,
+    /// The commit would be larger than any request can be.
+    #[error("a transaction writes at most {0} bytes (max_body_bytes)")]
+    TooManyBytes(usize),
     /// A right is missing, a limit is reached, or the store failed.
     #[error(transparent)]
     Service(#[from] ServiceError),
@@ -60,6 +63,11 @@ pub struct View {
     store: Arc<dyn Store>,
     budget: Budget,
     value_bytes_max: usize,
+    /// Bytes of the values of the pending writes, and their limit.
+    written_bytes: usize,
+    written_bytes_max: usize,
+    /// An access was refused for the limit of keys or bytes.
+    pub(super) is_full: bool,
     pub(super) caller: Arc<Caller>,
     pub(super) now: Timestamp,
     /// On a thread that may block: keys that were not declared are read at their first use.
@@ -82,6 +90,9 @@ impl View {
             store: Arc::clone(&service.store),
             budget: service.budget().clone(),
             value_bytes_max: service.limits().value_bytes_max,
+            written_bytes: 0,
+            written_bytes_max: service.limits().body_bytes_max.max(service.limits().value_bytes_max),
+            is_full: false,
             caller,
             now: service.store_time(),
             runtime: None,
@@ -204,7 +215,10 @@ impl View {
         for (place, before) in self.savepoints.pop().unwrap_or_default() {
             match (&result, self.savepoints.last_mut(), self.slots.get_mut(place)) {
                 (Ok(_), Some(outer), _) => drop(outer.entry(place).or_insert(before)),
-                (Err(_), _, Some(slot)) => slot.change = before,
+                (Err(_), _, Some(slot)) => {
+                    self.written_bytes = self.written_bytes - bytes_of(slot.change.as_ref()) + bytes_of(before.as_ref());
+                    slot.change = before;
+                }
                 _ => {}
             }
         }
@@ -258,12 +272,20 @@ impl View {
             self.places.insert(key.clone(), place);
             self.slots.push(Slot { key: key.clone(), stored: None, dependence: Dependence::Nothing, change: None });
         }
+        self.is_full |= place == self.slots.len();
         self.slots.get_mut(place).map(|slot| (place, slot)).ok_or(ViewError::TooManyKeys)
     }
 
     fn change(&mut self, key: &Key, change: Change) -> Result<(), ViewError> {
+        let (written_bytes, limit) = (self.written_bytes, self.written_bytes_max);
         let (place, slot) = self.slot(key)?;
+        let written_bytes = written_bytes - bytes_of(slot.change.as_ref()) + bytes_of(Some(&change));
+        if written_bytes > limit {
+            self.is_full = true;
+            return Err(ViewError::TooManyBytes(limit));
+        }
         let before = slot.change.replace(change);
+        self.written_bytes = written_bytes;
         if let Some(savepoint) = self.savepoints.last_mut() {
             savepoint.entry(place).or_insert(before);
         }
@@ -319,6 +341,10 @@ impl Slot {
         };
         Some(Item { key: self.key, mutation, condition })
     }
+}
+
+fn bytes_of(change: Option<&Change>) -> usize {
+    change.and_then(Option::as_ref).map_or(0, |content| content.bytes.len())
 }
 
 fn content_of(entry: &Entry) -> Content {

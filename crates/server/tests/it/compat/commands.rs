@@ -21,6 +21,7 @@ use super::{
 use crate::{
     cluster_nodes::Nodes,
     readme::normal,
+    redis_protocol,
     running::{Server, eventually, run, text},
 };
 
@@ -147,6 +148,14 @@ fn commands_for_archives_end_as_then() {
     let dir = TempDir::new().expect("a directory");
     archive::unpack(&kept("stored/archive-0.1.0/place.tar.zst"), dir.path());
     commands_end_as("commands/2026-12-25-archive.ndjson", vec![("PLACE", dir.path().join("place").display().to_string())]);
+}
+
+/// `$REDIS` is the port for Redis's protocol of the server at `$KVSTORE_URL`.
+#[test]
+fn commands_of_redis_cli_end_as_then() {
+    let (server, _dir) = redis_protocol::start(&[]);
+    let variables = vec![("KVSTORE_URL", server.url.clone()), ("REDIS", redis_protocol::port(&server).to_string())];
+    commands_end_as("commands/2026-12-25-redis.ndjson", variables);
 }
 
 /// `$KVSTORE_URL`, `$SECOND` and `$THIRD` are a cluster with a token, `$FOURTH` and `$FIFTH` empty nodes, and `$STOPPED` is a single node's data.

@@ -61,9 +61,19 @@ fn a_token_reaches_its_prefixes_alone_until_it_is_revoked() {
     for command in ["TTL other", "WATCH other", "MOVE web:a 2", "PUBLISH news x", "SUBSCRIBE news", "HGETALL other"] {
         begins(&web.ask(command), "-NOPERM");
     }
+    begins(&web.ask(&format!("DEL {}other", "web:a ".repeat(2_000))), "-NOPERM");
+    for command in
+        ["COPY web:a web:a DB 2", "EVAL return(redis.call('GET','other')) 1 other", "EVAL return(redis.call('PUBLISH','news',1)) 0"]
+    {
+        begins(&web.ask(command), "-NOPERM");
+    }
+    assert_eq!(web.eval("return redis.call('KEYS', '*')"), "[web:a]");
+    assert_eq!(web.ask("INFO keyspace"), "# Keyspace\r\ndb0:keys=1,expires=0,avg_ttl=0\r\ndb1:keys=1,expires=0,avg_ttl=0\r\n");
     begins(&web.eval("redis.call('SET', 'web:b', 1) return redis.pcall('GET', 'other')"), "-NOPERM");
     begins(&web.ask("UNWATCH; MULTI; SET web:b 1; SET other 2; EXEC"), "+OK; +OK; +QUEUED; +QUEUED; -NOPERM");
-    assert_eq!(web.ask("KEYS *; SCAN 0; DBSIZE; RANDOMKEY; FLUSHALL"), "[web:a]; [0 [web:a]]; :1; web:a; +OK");
+    assert_eq!(web.ask("KEYS *; SCAN 0; DBSIZE; RANDOMKEY; FLUSHDB"), "[web:a]; [0 [web:a]]; :1; web:a; +OK");
+    assert_eq!(admin.ask("MGET other web:a db1:w"), "[1 nil 1]");
+    assert_eq!(web.ask("FLUSHALL"), "+OK");
     assert_eq!(admin.ask("MGET other web:a web:b db1:w db1:x"), "[1 nil nil nil 1]");
     assert_eq!(web.ask("CLIENT LIST").lines().count(), 2, "the connections of its own token");
 

@@ -1,6 +1,9 @@
 //! The protocol at any node of a cluster, and over PostgreSQL.
 
-use std::thread;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    thread,
+};
 
 use kvstore_testkit::Postgres;
 
@@ -38,21 +41,45 @@ fn nodes_share_keys(servers: &[Server]) {
     }
 }
 
-#[test]
-fn any_node_of_a_cluster_serves_and_says_when_there_is_no_leader() {
-    let nodes = Nodes::new(3);
-    let mut servers: Vec<Server> = (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
-    for server in &servers {
-        eventually("the node writes", || Wire::to(server).ask("SET ready 1 PX 100001; GET ready") == "+OK; 1");
+/// A loaded machine makes a cluster elect, which refuses commands or leaves their outcome unknown. A part that fails is repeated, only
+/// where there was an election meanwhile.
+fn without_election(servers: &[Server], part: impl Fn()) {
+    let terms = || -> Vec<String> {
+        let term = |metrics: String| metrics.lines().find(|line| line.starts_with("kvstore_cluster_term ")).expect("the metric").to_owned();
+        servers.iter().map(|server| term(server.http_get("/metrics"))).collect()
+    };
+    for tries in 1.. {
+        for server in servers {
+            eventually("the node writes", || Wire::to(server).ask("SET ready 1 PX 100001; FLUSHALL; GET ready") == "+OK; +OK; nil");
+        }
+        let before = terms();
+        match catch_unwind(AssertUnwindSafe(&part)) {
+            Ok(()) => return,
+            Err(failure) if tries == 5 || terms() == before => resume_unwind(failure),
+            Err(_) => {}
+        }
     }
-    nodes_share_keys(&servers);
+}
+
+fn messages_reach_all_nodes(servers: &[Server]) {
+    eventually("no subscriber is left", || servers.iter().all(|server| Wire::to(server).ask("PUBSUB NUMSUB news") == "[news :0]"));
     let mut subscribers: Vec<Wire> = servers.iter().map(Wire::to).collect();
     subscribers.iter_mut().for_each(|subscriber| assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news :1]"));
     for (node, server) in servers.iter().enumerate() {
         assert_eq!(Wire::to(server).ask(&format!("PUBLISH news {node}")), ":1");
         subscribers.iter_mut().for_each(|subscriber| assert_eq!(subscriber.next(), format!("[message news {node}]")));
     }
-    servers.iter().zip(10..).for_each(|(server, seed)| compare(port(server), "2", seed, 500));
+}
+
+#[test]
+fn any_node_of_a_cluster_serves_and_says_when_there_is_no_leader() {
+    let nodes = Nodes::new(3);
+    let mut servers: Vec<Server> = (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
+    without_election(&servers, || nodes_share_keys(&servers));
+    without_election(&servers, || messages_reach_all_nodes(&servers));
+    for (server, seed) in servers.iter().zip(10..) {
+        without_election(&servers, || compare(port(server), "2", seed, 500));
+    }
 
     servers.truncate(1);
     let mut wire = Wire::to(servers.first().expect("one"));

@@ -59,6 +59,15 @@ fn a_million_commands_without_a_read_stop_no_other_client_and_are_all_answered()
 }
 
 #[test]
+fn keys_that_are_no_utf8_come_back_byte_for_byte() {
+    let (server, _dir) = start(&[]);
+    let (mut wire, name) = (Wire::to(&server), b"\xac\xed\0\x05t\xff");
+    assert_eq!(wire.call(&[b"SET", name, b"1"]).to_string(), "+OK");
+    assert_eq!(wire.call(&[b"KEYS", b"\xac*"]), Reply::List('*', vec![Reply::Bulk(name.into())]));
+    assert_eq!(wire.call(&[b"GET", &name.map(|byte| byte & 0xFE)]).to_string(), "nil");
+}
+
+#[test]
 fn keys_and_values_past_their_limits_are_refused_one_by_one() {
     let (server, _dir) = start(&["--max-value-bytes", "200000"]);
     let mut wire = Wire::to(&server);
@@ -77,12 +86,13 @@ fn keys_and_values_past_their_limits_are_refused_one_by_one() {
     let names = |count: usize| (0..count).map(|number| format!("many:{number}").into_bytes());
     let mset = [b"MSET".to_vec()].into_iter().chain(names(10_000).flat_map(|name| [name, b"1".into()])).collect();
     let [mget, too_many, del] =
-        [("MGET", 2_500), ("DEL", 10_001), ("DEL", 10_000)].map(|(name, count)| [words(name), names(count).collect()].concat());
-    let replies = wire.pipeline(&[mset, mget, too_many, del]).expect("replies");
+        [("MGET", 2_500), ("MGET", 20_001), ("DEL", 10_001)].map(|(name, count)| [words(name), names(count).collect()].concat());
+    let replies = wire.pipeline(&[mset, mget, too_many, words("MULTI"), del, words("EXEC"), words("EXISTS many:0")]).expect("replies");
+    let too_many = ["-ERR the command has too many arguments; send fewer at a time", "-ERR a transaction takes at most 10000 keys"];
     let ones = Reply::List('*', vec![Reply::Bulk(b"1".into()); 2_500]).to_string();
     assert_eq!(
         replies.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        ["+OK", &ones, "-ERR a transaction takes at most 10000 keys", ":10000"]
+        ["+OK", &ones, too_many[0], "+OK", "+QUEUED", too_many[1], ":1"]
     );
 }
 
@@ -98,6 +108,7 @@ fn a_full_disk_refuses_writes_with_oom_and_takes_deletes() {
     let firsts: Vec<_> =
         replies.iter().map(|reply| reply.to_string().replace("-OOM ", "-OOM\n").lines().take(1).collect::<String>()).collect();
     assert_eq!(firsts, ["-OOM", ":1", "-OOM", "+OK", "+QUEUED", "+QUEUED", "-OOM", "[nil 2 nil]"]);
+    assert_eq!(wire.ask("MULTI; GET a; GET b; EXEC; DEL x y"), "+OK; +QUEUED; +QUEUED; [nil 2]; :0", "what writes nothing needs no room");
     assert_eq!(wire.ask("FLUSHDB; DBSIZE"), "+OK; :0");
 }
 
@@ -123,7 +134,9 @@ fn idle_connections_give_way_and_subscribers_do_not() {
     assert_eq!((subscriber.ask("SUBSCRIBE news"), idle.ask("PING")), ("[subscribe news :1]".into(), "+PONG".into()));
     // The first may come before the idle one has noted that it is idle.
     let mut newcomer = None;
-    crate::running::eventually("a newcomer gets a place", || newcomer.insert(Wire::to(&server)).ask("PING") == "+PONG");
+    crate::running::eventually("a newcomer gets a place", || {
+        newcomer.insert(Wire::to(&server)).pipeline(&[words("PING")]).is_ok_and(|replies| replies == [Reply::Line('+', "PONG".into())])
+    });
     assert_eq!(idle.rest(), "");
     assert_eq!(newcomer.expect("one").ask("PUBLISH news hi"), ":1");
     assert_eq!(subscriber.next(), "[message news hi]");

@@ -109,6 +109,7 @@ const CONVERSATIONS: &[&str] = &[
     "MULTI; SET r 1; RANDOMKEY; FLUSHDB; RANDOMKEY; DBSIZE; EXEC",
     "HELLO 4; HELLO x; HELLO 3 SETNAME; HELLO 3 AUTH nobody x; AUTH x; AUTH default x; AUTH a b c; CLUSTER NODES",
     "SCRIPT LOAD return(1); SCRIPT EXISTS 00 ff; EVALSHA 00 0; EVAL return(1) 2 a; EVAL return(1) -1; EVAL return(1) x; SCRIPT FLUSH now",
+    "CLIENT SETNAME pool; CONFIG GET timeout; CONFIG GET replica-read-only; GET tie; SET probe 1 PX 900000 NX; ECHO id; SUBSCRIBE config; PING",
     "COMMAND GETKEYS MSET a 1 b 2; COMMAND GETKEYS EVAL x 1 k v; COMMAND GETKEYS PING x; COMMAND LIST FILTERBY PATTERN hsetn*",
 ];
 
@@ -119,6 +120,9 @@ const SCRIPTS: &[&str] = &[
     "redis.call('SET', 'n', 1700000000123) return {redis.call('GET', 'n'), redis.call('INCRBY', 'n', 2^40), tostring(1700000000123), 10 / 2 .. ''}",
     "return cjson.encode({1, 'a/\\n', {b = cjson.null}, {}, true, 1.5})",
     "local t = cjson.decode('{\"a\": [1, \"\\\\u00e9\", null], \"b\": 2.5}') return {t.a[1], t.a[2], t.a[3] == cjson.null, t.b * 2}",
+    "local now = redis.call('TIME') redis.call('SET', 't', now[1] - 1e9 + 0.25, 'EX', math.ceil(9.5)) return {redis.call('GET', 't') % 1 * 4, 2 / '4' .. ''}",
+    "return {redis.call('EXISTS', 'k') < 1 and redis.call('SETEX', 'k', 900, 1), redis.call('GET', 'none') == false, redis.call('SET', 'k', 2, 'NX') or -1}",
+    "redis.call('MSET', 'g:1', 1, 'h:1', 1) local page = redis.call('SCAN', 0, 'MATCH', 'g:*') return {tonumber(page[1]), page[2][1]:find(':', 2)}",
     "return nothing",
     "error('mine')",
     "return redis.call()",

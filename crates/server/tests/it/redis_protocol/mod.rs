@@ -7,7 +7,11 @@ mod channels;
 mod differential;
 mod durability;
 mod generator;
+mod idle;
 mod programs;
 mod scripts;
 mod shared_entries;
+mod sizes;
 mod wire;
+
+pub(crate) use wire::{port, start};

@@ -41,6 +41,24 @@ fn programs_from_npm_run_unchanged() {
 }
 
 #[test]
+fn programs_in_php_run_unchanged() {
+    let (server, _dir) = start(&[]);
+    in_environment("redis-programs-php", &server, r#"php -l "$0/programs.php"; php "$0/programs.php""#);
+    server.stop();
+}
+
+#[test]
+fn the_cache_of_rails_runs_unchanged() {
+    let (server, _dir) = start(&[]);
+    in_environment(
+        "redis-programs-ruby",
+        &server,
+        r#"test -z "$(/usr/bin/ruby -wc "$0/rails_cache.rb" 2>&1 >/dev/null)"; /usr/bin/ruby "$0/rails_cache.rb""#,
+    );
+    server.stop();
+}
+
+#[test]
 fn redis_benchmark_runs_without_an_error() {
     let (server, _dir) = start(&[]);
     let mut benchmark = Command::new("redis-benchmark");

@@ -1,6 +1,6 @@
 //! Scripts that loop, eat memory, fail or reach for what is not theirs.
 
-use super::wire::{Wire, begins, start};
+use super::wire::{TOO_LONG, Wire, begins, encode, start, words};
 
 #[test]
 fn whatever_ends_a_script_undoes_it() {
@@ -18,9 +18,10 @@ fn whatever_ends_a_script_undoes_it() {
         ("local t = {} t[1] = t return cjson.encode(t)", "-ERR user_script:1: Cannot serialise"),
         ("local t = {string.rep('x', 1e5)} for i = 1, 40 do t = {t, t} end return t", "-ERR the reply is too large"),
         ("return cjson.decode(string.rep('[', 1e5))", "-ERR user_script:1: Expected value"),
-        ("for i = 1, 10001 do redis.pcall('SET', i, 1) end", "-ERR a transaction takes at most 10000 keys"),
+        ("for i = 0, 100 do redis.pcall('MSET', unpack(numbers(i * 200))) end", "-ERR a transaction takes at most 10000 keys"),
     ] {
-        begins(&wire.eval(&format!("redis.call('SET', 'k', 'written') {ending}")), error);
+        let numbers = "local function numbers(from) local all = {} for i = 1, 200 do all[i] = from + i end return all end";
+        begins(&wire.eval(&format!("{numbers} redis.call('SET', 'k', 'written') {ending}")), error);
         assert_eq!(wire.ask("DBSIZE"), ":0", "after {ending}");
     }
     for text in [
@@ -46,7 +47,7 @@ fn a_script_that_loops_ends_and_holds_up_no_other_key() {
         .expect("sent");
     assert_eq!(other.ask("INCR n; GET k"), ":1; nil");
     assert_eq!(other.eval("return redis.call('INCR', 'n')"), ":2");
-    assert_eq!(looping.next(), "-ERR it has run for too long, and was undone");
+    assert_eq!(looping.next(), TOO_LONG);
     assert_eq!(looping.ask("GET k"), "nil");
 }
 
@@ -68,4 +69,32 @@ fn a_script_reaches_nothing_outside_and_leaves_nothing_to_the_next() {
     ] {
         assert!(wire.eval(change).contains("readonly table"), "{change}");
     }
+}
+
+/// Each of these takes hours within one call of Luau's own library, which does not look at the time.
+#[test]
+fn a_long_search_or_sort_does_not_outlast_the_time_of_a_script() {
+    let (server, _dir) = start(&[]);
+    let mut waiting = [
+        "local a = string.rep('a', 1e7) return (a .. a):find(a .. 'b', 1, true)",
+        "local a, t = string.rep('a', 1e7), {} local two = {a .. 1, a .. 2} for i = 1, 2e5 do t[i] = two[i % 2 + 1] end table.sort(t)",
+    ]
+    .map(|script| {
+        let mut wire = Wire::to(&server);
+        wire.send(&encode(&[["EVAL", script, "0"].map(Into::into).into()])).expect("sent");
+        wire
+    });
+    waiting.iter_mut().for_each(|wire| assert_eq!(wire.next(), TOO_LONG));
+    let found = "local p, t = string.rep('a.%\\0\\255[', 50), {3, 1, 2} table.sort(t) \
+        return {{('xy' .. p):find(p, 2, true)}, {string.find(p:sub(2), p, 1, true)}, {('a.b'):find('(%.)')}, t, type(table.move)}";
+    assert_eq!(Wire::to(&server).eval(found), "[[:3 :302] [] [:2 :2 .] [:1 :2 :3] nil]");
+}
+
+#[test]
+fn the_errors_of_scripts_count_for_the_size_of_a_reply() {
+    let (server, _dir) = start(&[]);
+    let mut wire = Wire::to(&server);
+    let commands = [vec![words("MULTI")], vec![words("EVAL error({err=('x'):rep(9e6)}) 0"); 8], vec![words("EXEC")]].concat();
+    let reply = wire.pipeline(&commands).expect("replies").pop().expect("one").to_string();
+    assert!(reply.starts_with("-ERR the reply is too large") || reply == TOO_LONG, "{} bytes", reply.len());
 }

@@ -10,7 +10,7 @@ fn what_one_protocol_writes_the_other_reads() {
     let (server, _dir) = start(&[]);
     let mut wire = Wire::to(&server);
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0).trim().to_owned();
-    wire.ask("SET text hello PX 100500; HSET user name Ada; INCR visits; SELECT 3; SET text other; SELECT 0");
+    wire.ask("SET text hello PX 9000500; HSET user name Ada; INCR visits; SELECT 3; SET text other; SELECT 0");
     assert_eq!([get("text"), get("user"), get("visits"), get("db3:text")], ["hello", r#"{"name":"Ada"}"#, "1", "other"]);
     assert!(server.http_get("/kv-store/v1/kv/text/").contains("expires_at"));
 

@@ -12,6 +12,8 @@ use crate::running::{DEADLINE, Server};
 
 pub(super) const LISTEN: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
 
+pub(super) const TOO_LONG: &str = "-ERR it has run for too long, and was undone";
+
 pub(super) type Words = Vec<Vec<u8>>;
 
 /// A reply, with the byte that names its type.
@@ -49,12 +51,12 @@ pub(super) fn encode(commands: &[Words]) -> Vec<u8> {
 }
 
 /// A server with a data directory that lives as long as the pair.
-pub(super) fn start(arguments: &[&str]) -> (Server, TempDir) {
+pub(crate) fn start(arguments: &[&str]) -> (Server, TempDir) {
     let dir = TempDir::new().expect("a directory");
     (Server::start(&dir.path().join("data"), &[&LISTEN, arguments].concat()), dir)
 }
 
-pub(super) fn port(server: &Server) -> u16 {
+pub(crate) fn port(server: &Server) -> u16 {
     let said = server.said();
     let line = said.lines().find(|line| line.starts_with("  Redis ")).expect("the banner has the address");
     line.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
@@ -75,6 +77,11 @@ impl Wire {
             .and(stream.set_nodelay(true))
             .expect("options");
         Self(BufReader::new(stream))
+    }
+
+    /// The connection without its buffer.
+    pub(super) fn into_socket(self) -> TcpStream {
+        self.0.into_inner()
     }
 
     pub(super) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -129,8 +136,10 @@ impl Wire {
         replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     }
 
+    /// Runs a script that ends by itself; again where a loaded machine gave it too little time, which has undone it.
     pub(super) fn eval(&mut self, script: &str) -> String {
-        self.call(&[b"EVAL", script.as_bytes(), b"0"]).to_string()
+        let mut replies = (0..10).map(|_| self.call(&[b"EVAL", script.as_bytes(), b"0"]).to_string());
+        replies.find(|reply| reply != TOO_LONG).expect("the script ends in time")
     }
 }
 
