@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
-use kvstore_storage::LogRecord;
+use kvstore_storage::{ArchiveSource, LogRecord};
 use kvstore_types::Timestamp;
 use object_store::{GetResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _, path::Path};
 use tokio_util::task::AbortOnDropHandle;
@@ -26,6 +26,8 @@ use crate::{
     snapshot_list::{FILES, ListedFile, SnapshotList, is_hash},
 };
 
+/// The object that tells a place that was never written to from an empty mount point.
+pub(crate) const LABEL: &str = "kvstore-archive";
 pub(crate) const REQUESTS_METRIC: &str = "kvstore_archive_requests_total";
 
 /// The archive at one place. Cheap to clone.
@@ -81,6 +83,20 @@ impl Archive {
     #[must_use]
     pub fn retrying(self, is_transient: fn(&object_store::Error) -> bool) -> Self {
         Self { is_transient, ..self }
+    }
+
+    /// Whether a start of this store is the first one with the place.
+    #[must_use]
+    pub fn is_new_to(&self, source: &dyn ArchiveSource) -> bool {
+        source.place().as_deref() != Some(self.place())
+    }
+
+    pub(crate) async fn has_label(&self) -> Result<bool, ArchiveError> {
+        count("get");
+        match self.objects.get(&LABEL.into()).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            found => Ok(found.map(|_| true)?),
+        }
     }
 
     pub(crate) fn place(&self) -> &str {

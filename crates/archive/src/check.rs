@@ -19,6 +19,9 @@ use crate::{
     span::{Span, spans},
 };
 
+/// A server takes a file for sound that has its name and its length.
+const FILE_REMEDY: &str = "Delete it and restart the server, or later snapshots name it too: a file that is still in use is uploaded again";
+
 /// What was read of an archive.
 #[derive(Debug, Clone, Default)]
 pub struct CheckedArchive {
@@ -90,7 +93,11 @@ impl Check<'_> {
         let mut downloads = pin!(self.archive.read_files(present.iter().map(|(file, _)| file.clone()).collect()));
         for (file, lists) in present {
             let received = receive(&file, downloads.as_mut(), &mut |_| Ok(())).await;
-            self.sound(received, lists)?;
+            let with_remedy = received.map_err(|error| match error {
+                ArchiveError::Damaged { object, reason } => ArchiveError::Damaged { object, reason: format!("{reason}. {FILE_REMEDY}") },
+                other => other,
+            });
+            self.sound(with_remedy, lists)?;
             self.advance(file.bytes);
         }
         Ok(())
@@ -144,10 +151,13 @@ fn notes(histories: &[History<'_>]) -> Vec<String> {
         let gap =
             |(first, last)| format!("history {id} has a gap: its server gave up records {first} to {last}, which it could not upload");
         notes.extend(marked.map(|(records, _)| gap(records.into_inner())));
-        let beside = histories.iter().skip(at + 1).filter(|other| history.is_beside(other));
-        notes.extend(
-            beside.map(|other| format!("the histories {id} and {} were written side by side; a restore needs --history", other.id())),
-        );
+        let beside = histories.iter().skip(at + 1).filter(|other| history.is_rival_of(other));
+        notes.extend(beside.map(|other| {
+            format!(
+                "the histories {id} and {} were written side by side, or either may be the newer one; a restore needs --history",
+                other.id()
+            )
+        }));
     }
     notes
 }

@@ -203,6 +203,19 @@ impl<'a> History<'a> {
         let (earlier, later) = if self.written <= other.written { (self, other) } else { (other, self) };
         earlier.written > later.parted_from(earlier) && earlier.written > minus(later.written, DAY)
     }
+
+    /// Whether it is in doubt that this history has replaced one that was written before it.
+    pub(crate) fn is_rival_of(&self, older: &Self) -> bool {
+        // A copy of an archive has new dates in any order, so the store's own times have to agree with them.
+        self.is_beside(older) || older.time > self.time || self.has_come_back_after(older)
+    }
+
+    /// Whether the other is a store that was restored from this one and served in its place, as when a lost machine boots again.
+    fn has_come_back_after(&self, other: &Self) -> bool {
+        let is_restored = other.end.store != self.end.store && other.objects().any(|object| object.store == self.end.store);
+        let (began, ended) = (other.parted_from(self), other.written);
+        is_restored && !self.objects().any(|object| began < object.written && object.written < ended)
+    }
 }
 
 pub(crate) fn minus(time: Timestamp, span: Duration) -> Timestamp {

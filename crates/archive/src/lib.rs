@@ -1,6 +1,7 @@
 //! The continuous archive: a store's log and snapshots of its tables in object storage, from which any moment can be restored.
 //!
 //! ```text
+//! kvstore-archive         left by the first start with the place; empty
 //! files/<BLAKE3>          a file of the tables, once, by its content
 //! <store>/log/...         records of one run (`log_object.rs`)
 //! <store>/snapshots/...   the list of a snapshot's files (`snapshot_list.rs`)

@@ -30,6 +30,8 @@ pub(crate) const SNAPSHOT_LOG_BYTES: u64 = 32 << 30;
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 /// Nothing is deleted for so long after a start: a wrong clock can still be set right.
 pub(crate) const RETENTION_DELAY: Duration = Duration::from_secs(3_600);
+/// How often retention runs while uploads fail.
+pub(crate) const RETENTION_WHILE_FAILING: Duration = Duration::from_secs(600);
 /// Snapshots that are kept whatever their age.
 pub(crate) const SNAPSHOTS_KEPT_MIN: usize = 2;
 /// The first wait after a failure. Each one is twice as long as the one before.

@@ -17,8 +17,8 @@ use kvstore_types::Timestamp;
 use crate::{
     archive::{Archive, parts},
     error::ArchiveError,
-    history::{History, HistoryId, histories},
-    limits::RESTORE_ATTEMPTS_MAX,
+    history::{History, HistoryId, histories, minus},
+    limits::{DAY, RESTORE_ATTEMPTS_MAX},
     object::{Kind, Object},
     selection::{Moment, Obstacle, Positions, Route, Target, Wanted, route, select},
     snapshot_list::ListedFile,
@@ -116,6 +116,12 @@ async fn find<'a>(archive: &Archive, histories: &'a [History<'a>], wanted: Wante
     {
         let (time, now) = (time_text(time), time_text(now));
         return Err(ArchiveError::Refused(format!("{time} is in the future: it is {now} now. Without --at the newest state is restored")));
+    }
+    // In a directory, a clock that was far ahead has dated the objects too.
+    if let ([newest, other, ..], None) = (histories, wanted.history)
+        && minus(newest.written, DAY) > now
+    {
+        return Err(refusal(archive.place(), histories, wanted, &Obstacle::SideBySide(newest.id(), other.id())));
     }
     let mut positions = Positions::new();
     loop {

@@ -79,7 +79,7 @@ pub(crate) enum Obstacle<'a> {
     /// The positions in this object decide.
     Unread(&'a Object),
     UnknownHistory,
-    /// The two were written side by side.
+    /// Either of the two may be the newer one.
     SideBySide(HistoryId, HistoryId),
     /// The first is the newer one, and the second has other writes up to the moment.
     BetweenBranches(HistoryId, HistoryId),
@@ -97,7 +97,7 @@ pub(crate) fn select<'a>(histories: &'a [History<'a>], wanted: Wanted, positions
     let histories: Vec<_> = histories.iter().filter(|history| wanted.history.is_none_or(|id| history.id() == id)).collect();
     let (newest, others) = histories.split_first().ok_or(Obstacle::UnknownHistory)?;
     let Some(at) = wanted.at else {
-        if let Some(other) = others.iter().find(|other| are_rivals(newest, other)) {
+        if let Some(other) = others.iter().find(|other| newest.is_rival_of(other)) {
             return Err(Obstacle::SideBySide(newest.id(), other.id()));
         }
         return reachable(Target { history: newest, object: newest.end, record: newest.end.last, position: newest.end.position }, None);
@@ -113,7 +113,7 @@ pub(crate) fn select<'a>(histories: &'a [History<'a>], wanted: Wanted, positions
     for other in others.iter().filter(has_other_writes) {
         let (own, theirs) = (at.distance(target.position), at.distance(other.position));
         let have_parted = !other.history.contains(target.record);
-        if have_parted && are_rivals(target.history, other.history) {
+        if have_parted && target.history.is_rival_of(other.history) {
             return Err(Obstacle::SideBySide(target.history.id(), other.history.id()));
         }
         if theirs < own || have_parted && theirs == own && matches!(at, Moment::Revision(_)) {
@@ -127,12 +127,6 @@ pub(crate) fn select<'a>(histories: &'a [History<'a>], wanted: Wanted, positions
         Some(other) => Err(Obstacle::BetweenBranches(target.history.id(), other.history.id())),
         None => Ok(target),
     }
-}
-
-/// Whether it is in doubt that the first has replaced the second. A copy of an archive has new dates in any order, so the store's own times
-/// have to agree with them.
-fn are_rivals(newer: &History<'_>, older: &History<'_>) -> bool {
-    newer.is_beside(older) || older.time > newer.time
 }
 
 /// The last record of a history that is not later than a moment.

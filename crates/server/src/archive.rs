@@ -27,13 +27,16 @@ fn open(place: &Place) -> Result<Archive, Fatal> {
 
 /// The archive of the settings, if there is one. Sends no request.
 pub(crate) fn of_settings(settings: &Settings) -> anyhow::Result<Option<Archive>> {
-    let Some(place) = settings.archive_place()? else { return Ok(None) };
-    if place.directory().is_some_and(|dir| is_taken(dir, &settings.data_dir)) {
-        let reason =
-            format!("the archive {place} is, or lies in, a data directory or a backup; name a directory of its own, best on another disk");
-        return Err(Fatal::new(Exit::Error, reason).into());
-    }
-    Ok(Some(open(&place)?))
+    Ok(settings.archive_place()?.as_ref().map(open).transpose()?)
+}
+
+/// Refuses a directory that belongs to something else. It waits for the place, which may be a mount that hangs.
+pub(crate) fn check_place(settings: &Settings) -> Result<(), Fatal> {
+    let place = settings.archive_place().ok().flatten();
+    let Some(place) = place.filter(|place| place.directory().is_some_and(|dir| is_taken(dir, &settings.data_dir))) else { return Ok(()) };
+    let reason =
+        format!("the archive {place} is, or lies in, a data directory or a backup; name a directory of its own, best on another disk");
+    Err(Fatal::new(Exit::Error, reason))
 }
 
 fn is_taken(dir: &Path, data_dir: &Path) -> bool {
@@ -49,6 +52,9 @@ pub(crate) async fn start(
     budget: &Budget,
 ) -> Result<Option<Archiver>, Fatal> {
     let Some((archive, source)) = archive.and_then(|archive| Some((archive, store.archive_source()?))) else { return Ok(None) };
+    if archive.is_new_to(&*source) {
+        check_place(settings)?;
+    }
     let options = ArchiverOptions {
         every: settings.archive_every(),
         keep: settings.archive_keep(),

@@ -22,7 +22,10 @@ use tokio_util::sync::DropGuard;
 
 pub use self::context::ArchiverOptions;
 use self::{context::Context, follow::follow, resume::resume, schedule::keep_snapshots, status::Status};
-use crate::{archive::Archive, error::ArchiveError};
+use crate::{
+    archive::{Archive, LABEL},
+    error::ArchiveError,
+};
 
 /// The object by which the first start finds out whether it may write and delete.
 const PROBE: &str = "kvstore-first-start";
@@ -42,7 +45,7 @@ impl Archiver {
     /// # Errors
     /// At the first start: the storage refuses or does not answer, or the place holds another store.
     pub async fn start(archive: Archive, source: Arc<dyn ArchiveSource>, options: ArchiverOptions) -> Result<Self, ArchiveError> {
-        if source.place().as_deref() != Some(archive.place()) {
+        if archive.is_new_to(&*source) {
             adopt(&archive, &*source).await?;
         }
         status::describe_metrics();
@@ -92,6 +95,7 @@ async fn adopt(archive: &Archive, source: &dyn ArchiveSource) -> Result<(), Arch
     }
     archive.put(PROBE.into(), Bytes::new()).await?;
     archive.delete(vec![PROBE.into()]).await?;
+    archive.put(LABEL.into(), Bytes::new()).await?;
     if let Err(error) = source.note(archive.place(), None) {
         context::report_note(&error);
     }

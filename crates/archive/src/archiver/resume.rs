@@ -44,6 +44,10 @@ pub(super) async fn resume(context: &Context, store: &str) -> Cursor {
 async fn attempt(context: &Context, store: &str) -> Result<Cursor, ArchiveError> {
     let (archive, source) = (&context.archive, &*context.source);
     let objects = archive.list().await?;
+    if objects.is_empty() && !archive.has_label().await? {
+        let advice = "mount it, or to begin again remove the file ARCHIVE from the data directory and restart";
+        return Err(ArchiveError::Refused(format!("{} is empty, though this store's archive was begun there; {advice}", archive.place())));
+    }
     refuse_other_store(archive, &objects, store, &source.origins())?;
     let survey = Survey::read(archive, objects).await?;
     let cursor = find_cursor(&survey.objects, store, source)?;

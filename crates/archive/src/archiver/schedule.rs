@@ -1,7 +1,8 @@
 //! When snapshots are taken, and when retention runs.
 //!
 //! A snapshot is due where the log has none of this store to go on from, after a day with writes, and after much log. A survey follows each, and
-//! deletes what has expired; in the first hour after a start that is put off.
+//! deletes what has expired; in the first hour after a start that is put off. While uploads fail, retention runs
+//! without a snapshot: the storage may be full.
 
 use std::{
     sync::Arc,
@@ -17,20 +18,29 @@ use super::{
     survey::{Retention, survey},
 };
 use crate::{
+    error::ArchiveError,
     history::minus,
-    limits::{DAY, RETENTION_DELAY, SNAPSHOT_LOG_BYTES, SNAPSHOT_RETRY_WAIT_MAX},
+    limits::{DAY, RETENTION_DELAY, RETENTION_WHILE_FAILING, SNAPSHOT_LOG_BYTES, SNAPSHOT_RETRY_WAIT_MAX},
 };
 
 /// Runs until it is cancelled, and has let go of its checkpoint.
 pub(super) async fn keep_snapshots(context: &Arc<Context>, store: &Arc<str>, cancel: &CancellationToken) {
     let (mut backoff, mut gaps, mut retention) = (Backoff::default(), 0, Retention::Done);
+    let mut made_room = context.started;
     while !cancel.is_cancelled() {
         let gaps_now = context.status.lock().gaps;
         if std::mem::replace(&mut gaps, gaps_now) != gaps_now {
             // The storage has just taken a marker.
             backoff = Backoff::default();
         }
-        let may_delete = minus(context.options.clock.now(), RETENTION_DELAY) >= context.started;
+        let now = context.options.clock.now();
+        let may_delete = minus(now, RETENTION_DELAY) >= context.started;
+        let is_failing = backoff.failures() > 0 || context.status.lock().log_problem.is_some();
+        if is_failing && may_delete && minus(now, RETENTION_WHILE_FAILING) >= made_room {
+            made_room = now;
+            // A storage that is away is reported by the uploads.
+            let _ = cancel.run_until_cancelled(survey(context, store, may_delete)).await;
+        }
         let is_survey_due = retention == Retention::Due || retention == Retention::PutOff && may_delete;
         let began = Instant::now();
         let step = if !backoff.is_over(context) {
@@ -38,7 +48,7 @@ pub(super) async fn keep_snapshots(context: &Arc<Context>, store: &Arc<str>, can
         } else if is_snapshot_due(context, store) {
             Some(take_snapshot(context, store, cancel).await.map(|()| Retention::Due))
         } else if is_survey_due && !context.finish.is_cancelled() {
-            cancel.run_until_cancelled(survey(context, store, may_delete)).await
+            cancel.run_until_cancelled(confirm(context, store, may_delete)).await
         } else {
             None
         };
@@ -57,6 +67,13 @@ pub(super) async fn keep_snapshots(context: &Arc<Context>, store: &Arc<str>, can
             }
         }
     }
+}
+
+/// The survey after a snapshot, which has to show it.
+async fn confirm(context: &Context, store: &str, may_delete: bool) -> Result<Retention, ArchiveError> {
+    let retention = survey(context, store, may_delete).await?;
+    let is_there = context.status.lock().base.is_some();
+    if is_there { Ok(retention) } else { Err(ArchiveError::Missing("the snapshot that was just stored, or the log after it,".into())) }
 }
 
 fn is_snapshot_due(context: &Context, store: &Arc<str>) -> bool {

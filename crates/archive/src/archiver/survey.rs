@@ -63,9 +63,6 @@ pub(super) async fn survey(context: &Context, store: &str, may_delete: bool) -> 
     let mut status = context.status.lock();
     if status.gaps == gaps && !status.has_open_gap {
         survey.assess(record, &mut status);
-        if status.base.is_none() {
-            return Err(ArchiveError::Missing("the snapshot that was just stored, or the log after it,".into()));
-        }
     }
     Ok(if may_delete || objects == 0 { Retention::Done } else { Retention::PutOff })
 }

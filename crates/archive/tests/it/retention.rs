@@ -53,6 +53,27 @@ async fn what_no_moment_in_the_window_needs_is_deleted() {
     until("health says since when", || node.health().restorable_since == Some(report.spans[0].from.stamp)).await;
 }
 
+/// Retention waited for a snapshot, which a full storage does not take.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shorter_window_makes_room_in_a_full_storage() {
+    let mut rig = Rig::new();
+    let node = rig.start("data").await;
+    for _ in 0..3 {
+        a_day(&rig, &node).await;
+    }
+    assert!(node.stop(DEADLINE).await);
+    rig.keep = DAY;
+    let storage = rig.storage.clone();
+    let is_full = move || storage.paths("/snapshots/").len() > 2;
+    rig.storage.decide(move |operation, _| if operation == "put" && is_full() { Fate::Refused } else { Fate::Served });
+    let node = rig.start("data").await;
+    node.put("k", "waits for room").await;
+    node.reports("the storage refuses").await;
+    rig.clock.advance(Duration::from_secs(3_600));
+    node.caught_up().await;
+    assert_eq!(rig.restored().await, node.state().await);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clock_that_was_years_ahead_deletes_nothing_and_both_sides_are_found() {
     let rig = Rig::new();

@@ -33,6 +33,7 @@ pub(crate) type State = BTreeMap<String, (u64, Bytes)>;
 pub(crate) struct Rig {
     pub(crate) storage: Storage,
     pub(crate) clock: Arc<ManualClock>,
+    pub(crate) keep: Duration,
     restores: AtomicU32,
     dir: TempDir,
 }
@@ -62,7 +63,7 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 impl Rig {
     pub(crate) fn new() -> Self {
         let clock = Arc::new(ManualClock::at(START));
-        Self { storage: Storage::new(&clock), clock, restores: 0.into(), dir: TempDir::new().expect("a directory") }
+        Self { storage: Storage::new(&clock), clock, keep: 3 * DAY, restores: 0.into(), dir: TempDir::new().expect("a directory") }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -100,7 +101,7 @@ impl Rig {
         let (store, is_short_of_space) = (self.open(config).await, Arc::<AtomicBool>::default());
         let source = Source { real: store.archive_source().expect("it has an archive"), is_short_of_space: Arc::clone(&is_short_of_space) };
         let (every, clock) = (Duration::from_millis(40), self.clock.clone());
-        let options = ArchiverOptions { every, keep: 3 * DAY, check_database, budget: Budget::default(), clock };
+        let options = ArchiverOptions { every, keep: self.keep, check_database, budget: Budget::default(), clock };
         let archiver = Archiver::start(archive(&self.storage), Arc::new(source), options).await.expect("an archiver");
         Node { store, archiver, is_short_of_space }
     }

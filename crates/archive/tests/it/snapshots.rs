@@ -32,6 +32,8 @@ async fn a_kill_at_any_request_leaves_no_half_snapshot() {
         states.push(node.state().await);
         rig.clock.advance(DAY);
         until("files are uploaded", || rig.storage.paths("files/").len() >= files + 3).await;
+        // Time for a list that does not wait. A loaded machine can hide a fault by that, and fail no sound run.
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
         rig.storage.set(Fate::Served);
         until("a snapshot", || rig.storage.paths("/snapshots/").len() > day).await;
     }

@@ -13,7 +13,7 @@ const CONTENT: &[u8] = b"Written by `kvstore doctor`. It may be deleted.\n";
 
 pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
     let (place, begun) = (settings.archive_place().ok()??, Instant::now());
-    if let Err(error) = crate::archive::of_settings(settings) {
+    if let Err(error) = crate::archive::check_place(settings) {
         return Some(problem(&error.to_string(), Fault::Wrong));
     }
     let tried = match kvstore_objects::open(&place, &object_access()) {

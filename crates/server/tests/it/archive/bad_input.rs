@@ -25,6 +25,7 @@ fn histories(message: &str) -> Vec<&str> {
 fn settings_that_cannot_be_meant_are_refused() {
     let site = Site::new();
     let place = site.place();
+    Server::start(Path::new(&site.path("data")), &[]).stop();
     fs::create_dir_all(site.path("data/inside")).expect("a directory");
     for (arguments, message) in [
         (&["--archive", &place, "--storage", "postgres", "--database-url", "postgres://127.0.0.1:1/x"][..], "pgBackRest or WAL-G"),
@@ -139,6 +140,38 @@ fn a_disk_that_was_set_back_covers_nothing_and_a_moment_between_the_branches_nee
     assert_eq!(restored, [yesterday, today]);
 }
 
+/// The restore took the old machine's state, without a word of the store that had replaced it.
+#[test]
+fn a_lost_machine_that_boots_again_does_not_hide_the_store_that_was_restored() {
+    let site = Site::new();
+    site.serve("lost").stop();
+    expect_exit(&site.restore("new", &[]), 0);
+    let mut states = Vec::new();
+    for name in ["new", "lost"] {
+        let server = site.serve(name);
+        put(&server, "k", name);
+        states.insert(0, entries(&server));
+        server.stop();
+    }
+    let message = site.refused(&[], 2);
+    assert_eq!(histories(&message).iter().map(|history| site.restored(&["--history", history])).collect::<Vec<_>>(), states);
+    says(&site.check(0), &["needs --history"]);
+}
+
+/// A new archive was begun on the local disk, and the log was released.
+#[test]
+fn an_empty_mount_point_is_not_taken_for_the_archive() {
+    let site = Site::new();
+    site.serve("data").stop();
+    fs::rename(site.place(), site.path("share")).and_then(|()| fs::create_dir(site.place())).expect("an empty directory");
+    let server = Server::start(Path::new(&site.path("data")), &["--archive", &site.place(), "--archive-every", "1"]);
+    put(&server, "k", "while it is not mounted");
+    eventually("health says so", || health(&server)["problem"].to_string().contains("is empty, though this store's archive was begun"));
+    fs::rename(site.path("share"), site.place()).expect("nothing was written to the mount point");
+    caught_up(&server);
+    assert_eq!(site.restored(&[]), entries(&server));
+}
+
 #[test]
 fn a_flipped_byte_in_a_table_in_the_log_or_in_a_list_is_found() {
     let site = Site::new();
@@ -169,6 +202,13 @@ fn a_flipped_byte_in_a_table_in_the_log_or_in_a_list_is_found() {
         fs::write(&object, sound).expect("writable");
     }
     site.check(0);
+
+    let table = site.objects("files").iter().find(is_table).cloned().expect("a table");
+    fs::write(&table, vec![0; fs::read(&table).expect("a table").len()]).expect("writable");
+    says(&site.check(4), &["Delete it and restart the server"]);
+    fs::remove_file(table).expect("removable");
+    let last = entries(&site.serve("data"));
+    assert_eq!(site.restored(&[]), last);
 }
 
 #[test]
