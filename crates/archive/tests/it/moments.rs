@@ -57,11 +57,16 @@ async fn two_hundred_random_seconds_restore_to_the_state_of_that_second() {
         assert!(node.stop(DEADLINE).await);
     }
     let (first, last) = (journal[0].0.whole_seconds(), rig.clock.now().whole_seconds());
-    for _ in 0..200 {
-        let second = Timestamp::from_micros(random.random_range(first..=last) * 1_000_000);
-        let expected = &journal.iter().rfind(|(time, _)| *time <= second).expect("after the first").1;
-        assert_eq!(&rig.restored_at(second).await.expect("restorable"), expected, "{second:?}");
-    }
+    let seconds: Vec<_> = (0..200).map(|_| Timestamp::from_micros(random.random_range(first..=last) * 1_000_000)).collect();
+    let compare = async |seconds: &[Timestamp]| {
+        for second in seconds {
+            let expected = &journal.iter().rfind(|(time, _)| time <= second).expect("after the first").1;
+            assert_eq!(&rig.restored_at(*second).await.expect("restorable"), expected, "{second:?}");
+        }
+    };
+    // A restore mostly waits for syncs, and blocks its thread.
+    let runtime = tokio::runtime::Handle::current();
+    std::thread::scope(|scope| seconds.chunks(50).for_each(|seconds| drop(scope.spawn(|| runtime.block_on(compare(seconds))))));
 }
 
 #[tokio::test(flavor = "multi_thread")]
