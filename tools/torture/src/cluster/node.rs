@@ -147,7 +147,11 @@ impl Node {
 
     /// Whether a line of its output, of any start, has this text.
     pub(super) fn has_logged(&self, text: &str) -> bool {
-        [&self.earlier_log, &self.log].into_iter().any(|log| std::fs::read_to_string(log).is_ok_and(|log| log.contains(text)))
+        self.times_logged(text) > 0
+    }
+
+    pub(super) fn times_logged(&self, text: &str) -> usize {
+        [&self.earlier_log, &self.log].into_iter().flat_map(std::fs::read_to_string).map(|log| log.matches(text).count()).sum()
     }
 
     /// The peak of the resident memory of the running process, without mapped files such as its code.

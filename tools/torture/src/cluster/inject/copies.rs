@@ -22,6 +22,9 @@ const CRAWLING_LINK: Duration = Duration::from_millis(70);
 /// A leader looks after its log more often than this.
 const HOUSEKEEPING: Duration = Duration::from_secs(2);
 
+/// What a sender logs as it ends a copy whose next entries it has purged.
+const GIVEN_UP: &str = "the log outgrew what is kept for a copy";
+
 /// More than a paused node's sockets take in: it must learn what follows by the copy alone.
 const BUFFERED_MIB: usize = 12;
 
@@ -73,7 +76,7 @@ pub(super) async fn kill_during_copy(deployment: &mut Deployment, draw: &Draw) -
 
 pub(super) async fn write_during_copy(deployment: &mut Deployment, draw: &Draw) -> anyhow::Result<()> {
     let Transfer { sender, receiver, change, mut command } = Transfer::begin(deployment, draw, CRAWLING_LINK).await?;
-    let before = deployment.leader().await?;
+    let (before, given_up) = (deployment.leader().await?, deployment.node(sender)?.times_logged(GIVEN_UP));
     // The sender keeps its log, so a third node shows when it would have deleted it.
     ballast::outrun_log(deployment, &deployment.all_but(&[sender, receiver, before.index])).await?;
     tokio::time::sleep(HOUSEKEEPING).await;
@@ -81,7 +84,7 @@ pub(super) async fn write_during_copy(deployment: &mut Deployment, draw: &Draw) 
     let _may_fail = command.join_next().await;
     change.complete(deployment, sender).await?;
     deployment.until_serving(receiver).await?;
-    let copies = deployment.node(receiver)?.files.copies_installed()?;
+    let copies = deployment.node(receiver)?.files.copies_installed()? as usize + deployment.node(sender)?.times_logged(GIVEN_UP) - given_up;
     // A new leader knows nothing of the copy that the last one sent.
     anyhow::ensure!(
         copies == 1 || deployment.leader().await? != before,
