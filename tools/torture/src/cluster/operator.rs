@@ -45,7 +45,11 @@ pub(super) async fn run(mut command: Command) -> anyhow::Result<()> {
 
 /// Fails unless a node finds all members sound and caught up.
 pub(super) async fn check_status(at: &Node) -> anyhow::Result<()> {
-    run(command(at, &["status", "--check"])).await.with_context(|| at.name.clone())
+    match run(command(at, &["status", "--check"])).await {
+        // The command says this only of sound members: there are two between a removal and an addition.
+        Err(error) if error.to_string().contains("no node is to spare") => Ok(()),
+        checked => checked.with_context(|| at.name.clone()),
+    }
 }
 
 /// The id of the member at a node's address.
