@@ -63,7 +63,7 @@ impl<E: Replica> Member<E> {
         if self.stopping.is_cancelled() || !self.vetted.is_cancelled() || self.state.is_in_doubt() {
             return Fitness::Unsettled;
         }
-        if mutant::is("leads-without-room") {
+        if mutant::is("leads-without-room") || mutant::is("gathers-unsynced-entries") {
             return Fitness::Sound;
         }
         let answers = self.contacts.last_round();

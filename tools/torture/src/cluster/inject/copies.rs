@@ -25,6 +25,8 @@ const HOUSEKEEPING: Duration = Duration::from_secs(2);
 /// What a sender logs as it ends a copy whose next entries it has purged.
 const GIVEN_UP: &str = "the log outgrew what is kept for a copy";
 
+const DAMAGE_FOUND: &str = "damage was found in the stored data";
+
 /// More than a paused node's sockets take in: it must learn what follows by the copy alone.
 const BUFFERED_MIB: usize = 12;
 
@@ -103,7 +105,11 @@ pub(super) async fn copy_from_damaged_leader(deployment: &mut Deployment, draw: 
     // As late as possible: a compaction may find the damage before the copy does. It may also move the value while it is searched for.
     let (files, marker) = (&deployment.node(leader)?.files, ballast::cold_marker(draw.pick));
     eventually("a cold value in the leader's tables", async || files.flip_in_tables(&marker, DAMAGE_OFFSET).await).await?;
-    Change::Add { url: deployment.node(spare)?.url() }.complete(deployment, sound).await?;
+    let found_before = deployment.node(spare)?.times_logged(DAMAGE_FOUND);
+    let added = Change::Add { url: deployment.node(spare)?.url() }.complete(deployment, sound).await;
+    // Its compaction may find the damage and end it, and with two of four nodes gone the change fails.
+    anyhow::ensure!(deployment.node(spare)?.times_logged(DAMAGE_FOUND) == found_before, "a new node got the leader's damage");
+    added?;
     ballast::check_cold_values(deployment, spare).await.context("a new node got the leader's damage")?;
     operator::replace(deployment, leader, damaged).await?;
     operator::remove_spare(deployment, sound).await
