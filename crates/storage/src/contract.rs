@@ -68,6 +68,12 @@
 //! **Access**
 //! - C32. The access document is an entry like others to reads, writes and conditions on its key, and no range holds it.
 //!
+//! **Values in turn, and deadlines**
+//! - C33. `read_each` shows the values of the first keys, one at least, in their order and as single reads would, and none after `show`
+//!   has declined.
+//! - C34. A time to live is exact to the millisecond. A deadline is the expiry as it is, unless that is not later than the write's stamp:
+//!   then the entry expires a microsecond after it.
+//!
 //! **Engines**
 //! - E1. `apply` takes a group in order, as one atomic write; a read error fails one member, a write error all.
 //! - E2. `meta` values change in one write with the stamp, and are read back after a reopening.

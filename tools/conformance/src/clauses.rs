@@ -34,6 +34,8 @@ pub const CLAUSES: &[(&str, &str)] = &[
     ("C30", "the changes after a place rebuild the store"),
     ("C31", "patches are made of what is there when their batch is applied"),
     ("C32", "the access document is an entry that no range holds"),
+    ("C33", "values are shown in turn, as single reads give them"),
+    ("C34", "milliseconds and deadlines are kept exactly"),
     ("E1", "a group is one atomic write"),
     ("E2", "meta changes with the stamp"),
     ("E3", "a checkpoint is whole"),

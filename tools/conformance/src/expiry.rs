@@ -1,6 +1,6 @@
-//! Cases of C17, C18: expiry, and reclaiming that nobody sees.
+//! Cases of C17, C18, C34: expiry, and reclaiming that nobody sees.
 
-use kvstore_types::{Consistency, KeyRange, Kind, Outcome, Projection, RangeQuery, Timestamp};
+use kvstore_types::{Consistency, Item, KeyRange, Kind, Mutation, Outcome, Projection, RangeQuery, Timestamp, Ttl};
 
 use super::{
     Stop,
@@ -16,6 +16,7 @@ cases! {
     an_expired_key_stays_absent_when_the_clock_goes_back: ["C17"],
     an_expiry_survives_a_reopening: ["C17", "C22"],
     a_write_may_end_the_life_of_another_key: ["C16", "C17"],
+    milliseconds_and_deadlines_are_kept_exactly: ["C34", "C17"],
     a_recreated_key_outlives_the_reclaiming_of_the_old: ["C18"],
     reclaiming_races_with_recreation_unseen: ["C18", "C13"],
     expired_large_values_leave_no_trace: ["C18", "C24"],
@@ -43,6 +44,25 @@ async fn is_there(bed: &TestStore, key: &str) -> Result<bool, Stop> {
 async fn expiry_of(bed: &TestStore, key: &str) -> Result<Timestamp, Stop> {
     let header = bed.header(key).await?.ok_or_else(|| Stop::Failed(format!("{key} is not there")))?;
     header.expires_at.ok_or_else(|| Stop::Failed(format!("{key} has no expiry")))
+}
+
+async fn milliseconds_and_deadlines_are_kept_exactly(bed: TestStore) -> Result<(), Stop> {
+    let item = |key, ttl| Item { mutation: Mutation::Put { value: "v".into(), ttl }, ..put(key, "") };
+    let after = |stamp: Timestamp, micros: i64| Timestamp::from_micros(stamp.as_micros() + micros);
+    let deadline = after(bed.now(), 20_000_001);
+    let items = vec![item("millis", Ttl::from_millis(1_500).ok()), item("dated", Some(Ttl::until(deadline)))];
+    let stamp = bed.apply(items).await?.stamp;
+    for (key, expiry) in [("millis", after(stamp, 1_500_000)), ("dated", deadline)] {
+        ensure_eq!(expiry_of(&bed, key).await?, expiry, "the expiry of {key}");
+        bed.set_clock(just_before(expiry));
+        ensure!(is_there(&bed, key).await?, "{key} is there a microsecond before its expiry");
+        bed.set_clock(expiry);
+        ensure!(!is_there(&bed, key).await?, "{key} is absent at its expiry");
+    }
+    let late = bed.apply(vec![item("late", Some(Ttl::until(stamp)))]).await?;
+    let expiry = late.items.first().and_then(|item| item.header?.expires_at);
+    ensure_eq!(expiry, Some(after(late.stamp, 1)), "the expiry of a deadline that has passed");
+    Ok(())
 }
 
 async fn a_key_is_there_until_its_expiry_and_absent_from_then_on(bed: TestStore) -> Result<(), Stop> {

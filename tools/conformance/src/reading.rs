@@ -1,10 +1,11 @@
-//! Cases of C4, C8, C9: what a read sees, and in what order.
+//! Cases of C4, C8, C9, C33: what a read sees, and in what order.
 
 use std::sync::{
     Arc,
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
+use bytes::Bytes;
 use kvstore_types::{Consistency, Entry, KeyRange, Projection, RangeQuery};
 
 use super::{
@@ -21,6 +22,7 @@ cases! {
     header_reads_agree_with_full_reads: ["C8"],
     reads_of_many_keys_keep_the_order_asked_for: ["C9"],
     reads_of_many_keys_are_one_snapshot: ["C9"],
+    values_in_turn_are_those_of_single_reads: ["C33", "C17"],
 }
 
 async fn an_empty_store_answers(bed: TestStore) -> Result<(), Stop> {
@@ -191,4 +193,28 @@ async fn reads_of_many_keys_are_one_snapshot(bed: TestStore) -> Result<(), Stop>
     let found = bed.get_many(&["left", "right"]).await?.into_iter().flatten().count();
     ensure_eq!(found, 1, "tokens at the end");
     bed.shown_with_snapshots()
+}
+
+async fn values_in_turn_are_those_of_single_reads(bed: TestStore) -> Result<(), Stop> {
+    bed.apply(vec![put("a", "1"), put("empty", ""), put("large", pattern(70_000)), put("é", "3"), put_ttl("expired", "4", 1)]).await?;
+    bed.advance(2);
+    let asked = ["é", "a", "none", "empty", "large", "expired", "a"];
+    let mut expected = Vec::new();
+    for key in asked {
+        expected.push(bed.value(key).await?);
+    }
+    for wanted in 1..=asked.len() {
+        let mut shown = Vec::new();
+        while shown.len() < wanted {
+            let before = shown.len();
+            let mut show = |value: Option<&Bytes>| {
+                shown.push(value.map(|value| value.to_vec()));
+                shown.len() < wanted
+            };
+            bed.store.read_each(&asked[before..], Consistency::Linearizable, &mut show).await?;
+            ensure!(shown.len() > before, "no value was shown from key {before} on");
+        }
+        ensure!(shown == expected[..wanted], "{} values were shown where {wanted} were wanted, or other ones", shown.len());
+    }
+    Ok(())
 }
