@@ -8,7 +8,10 @@ use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::setup::Setup;
 use crate::summary::{Summary, say};
-use crate::{archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, postgres, power_loss, stalled_sync, sync_order};
+use crate::{
+    archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines, postgres, power_loss, stalled_sync,
+    sync_order,
+};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -64,6 +67,7 @@ enum Command {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Test {
     Kill,
+    KillPipelines,
     Histories,
     SyncOrder,
     PowerLoss,
@@ -130,6 +134,9 @@ const LONG_STALL: Duration = Duration::from_secs(45);
 async fn embedded(setup: &Setup, summary: &mut Summary, wanted: impl Fn(Test) -> bool, repetitions: Repetitions) {
     if wanted(Test::Kill) {
         summary.add("kill -9", kill::run(setup, repetitions.kills).await);
+    }
+    if wanted(Test::KillPipelines) {
+        summary.add("kill -9 under Redis's protocol", kill_pipelines::run(setup, repetitions.kills.div_ceil(4)).await);
     }
     if wanted(Test::Histories) {
         summary.add("histories", histories::run(setup, repetitions.histories).await);

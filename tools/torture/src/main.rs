@@ -4,7 +4,7 @@
 //! stalls, a full disk, a disk that runs full under load, the archive, failures of PostgreSQL and Redis, failover. The clients' requests are recorded in
 //! a journal, which `verify` compares with the contents of the store; a `listener` rebuilds them from the change feed; `linear` checks
 //! histories of single keys, and `transactions` those over several.
-//! The server is a black box, known as a process and over HTTP only. All processes, mounts and files are removed at the end;
+//! The server is a black box, known as a process and by its protocols only. All processes, mounts and files are removed at the end;
 //! after a failure, logs and data are kept.
 
 mod archive;
@@ -18,6 +18,7 @@ mod histories;
 mod io_errors;
 mod journal;
 mod kill;
+mod kill_pipelines;
 mod linear;
 mod listener;
 mod mount;

@@ -1,0 +1,97 @@
+//! Crash recovery under Redis's protocol: SIGKILL while clients send pipelines with MULTI, scripts and plain writes. Each client counts
+//! its steps in keys of its own, and all count them in one hot key, so the numbers after a restart show a lost or a half write.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use redis::{AsyncConnectionConfig, RedisResult, aio::MultiplexedConnection};
+use tokio::task::JoinSet;
+
+use crate::histories::random;
+use crate::server::Server;
+use crate::setup::Setup;
+use crate::summary::Report;
+
+const CLIENTS: usize = 8;
+/// The load runs for a random time in this range, once each client has had a step acknowledged.
+const LOAD_MS: std::ops::Range<u64> = 100..1_000;
+const WAIT_MAX: Duration = Duration::from_secs(60);
+const HOT: &str = "steps";
+const TRANSFER: &str = "redis.call('DECR', KEYS[1]) redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[3])";
+
+pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<Report> {
+    let (mut launch, address) = (setup.launch("kill-pipelines")?, format!("127.0.0.1:{}", kvstore_testkit::free_port()?));
+    launch.environment.insert("KVSTORE_REDIS_LISTEN", address.clone().into());
+    let client = redis::Client::open(format!("redis://{address}"))?;
+    let (mut server, mut faults, mut transfers, mut steps) = (Server::start(&launch).await?, Vec::new(), 0, 0);
+    for cycle in 1..=cycles {
+        let (acknowledged, mut writers) = (Arc::new([const { AtomicI64::new(0) }; CLIENTS]), JoinSet::new());
+        for number in 0..CLIENTS {
+            let (connection, acknowledged) = (connect(&client).await?, Arc::clone(&acknowledged));
+            writers.spawn(async move { write(connection, &keys(cycle, number), acknowledged.get(number)?).await.err() });
+        }
+        let all_write = async {
+            while acknowledged.iter().any(|steps| steps.load(Ordering::SeqCst) == 0) {
+                kvstore_testkit::pause().await;
+            }
+        };
+        tokio::time::timeout(WAIT_MAX, all_write).await.context("a client had no step acknowledged")?;
+        tokio::time::sleep(random(LOAD_MS)).await;
+        server.kill().await?;
+        let errors = writers.join_all().await.into_iter().flatten().filter(|error| !error.is_io_error());
+        faults.extend(errors.map(|error| format!("cycle {cycle}: a client got {error}")));
+        server = Server::start(&launch).await?;
+        let mut connection = connect(&client).await?;
+        for (number, acknowledged) in acknowledged.iter().map(|steps| steps.load(Ordering::SeqCst)).enumerate() {
+            let found: [Option<i64>; 5] = redis::cmd("MGET").arg(&keys(cycle, number)).query_async(&mut connection).await?;
+            let [from, to, x, y, last] = found.map(Option::unwrap_or_default);
+            if from != -to || x != y || ![acknowledged, last, x, to, acknowledged + 1].is_sorted() {
+                faults.push(format!("cycle {cycle}: client {number} had {acknowledged} steps acknowledged, and its keys are {found:?}"));
+            }
+            (transfers, steps) = (transfers + to, steps + acknowledged);
+        }
+        let counted: i64 = redis::cmd("GET").arg(HOT).query_async(&mut connection).await?;
+        faults.extend((counted != transfers).then(|| format!("cycle {cycle}: the hot key has {counted} of {transfers} transfers")));
+        if !faults.is_empty() {
+            break;
+        }
+    }
+    server.stop().await?;
+    Ok(Report::of(faults, format!("{cycles} cycles, {steps} pipelines acknowledged")))
+}
+
+fn keys(cycle: u32, client: usize) -> [String; 5] {
+    ["from", "to", "x", "y", "last"].map(|name| format!("{cycle}:{client}:{name}"))
+}
+
+/// The port may open a moment after HTTP's.
+async fn connect(client: &redis::Client) -> anyhow::Result<MultiplexedConnection> {
+    let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(Some(WAIT_MAX));
+    let connected = async {
+        loop {
+            match client.get_multiplexed_async_connection_with_config(&config).await {
+                Ok(connection) => return connection,
+                Err(_) => kvstore_testkit::pause().await,
+            }
+        }
+    };
+    tokio::time::timeout(WAIT_MAX, connected).await.context("the server does not speak Redis's protocol")
+}
+
+/// Sends a pipeline for each step, until one fails.
+async fn write(mut connection: MultiplexedConnection, [from, to, x, y, last]: &[String; 5], acknowledged: &AtomicI64) -> RedisResult<()> {
+    for step in 1.. {
+        let mut pipeline = redis::pipe();
+        if step % 2 == 0 {
+            pipeline.cmd("MULTI").cmd("DECR").arg(from).cmd("INCR").arg(to).cmd("INCR").arg(HOT).cmd("EXEC");
+        } else {
+            pipeline.cmd("EVAL").arg((TRANSFER, 3, from, to, HOT));
+        }
+        pipeline.cmd("MSET").arg((x, step, y, step)).cmd("SET").arg((last, step, "PX", 9_000_500));
+        pipeline.exec_async(&mut connection).await?;
+        acknowledged.store(step, Ordering::SeqCst);
+    }
+    Ok(())
+}
