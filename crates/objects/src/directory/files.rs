@@ -5,6 +5,7 @@ use std::{
     io::{self, ErrorKind},
     os::unix::fs::{DirBuilderExt, FileExt},
     path::{Path as FilePath, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -24,12 +25,14 @@ const STAGED_AGE_MAX: Duration = Duration::from_secs(3600);
 #[derive(Debug)]
 pub(super) struct Files {
     root: PathBuf,
+    /// Whether it has had anything in it. An empty directory in its place is then a mount point.
+    was_used: AtomicBool,
 }
 
 impl Files {
     pub(super) fn open(root: &FilePath) -> Result<Self, PlaceError> {
         let root = std::path::absolute(root).map_err(|error| PlaceError::new(format!("can't find {}: {error}", root.display())))?;
-        Ok(Self { root })
+        Ok(Self { root, was_used: false.into() })
     }
 
     pub(super) fn root(&self) -> &FilePath {
@@ -38,9 +41,14 @@ impl Files {
 
     /// A new file without an object's name, which its owner alone can read.
     pub(super) fn stage(&self) -> Result<(File, TempPath)> {
+        if self.was_used.load(Ordering::Relaxed) && fs::read_dir(&self.root).is_ok_and(|mut entries| entries.next().is_none()) {
+            let message = format!("{} is empty, though this store's archive was begun there; mount it", self.root.display());
+            return Err(Failure::unreachable(message).into());
+        }
         let folder = self.root.join(STAGING);
         let staged = create_folder(&folder).and_then(|()| NamedTempFile::new_in(&folder));
         let (file, path) = staged.map_err(|error| self.failure("write to", &error))?.into_parts();
+        self.was_used.store(true, Ordering::Relaxed);
         // The next upload tries again.
         let _ = remove_abandoned(&folder, &file);
         Ok((file, path))
@@ -147,6 +155,7 @@ impl Files {
     fn read_folder(&self, prefix: &Path) -> Result<ListResult> {
         let mut level = ListResult { common_prefixes: Vec::new(), objects: Vec::new(), extensions: Extensions::new() };
         let read = fs::read_dir(self.path(prefix)).and_then(|mut entries| entries.try_for_each(|entry| add(&mut level, prefix, &entry?)));
+        self.was_used.fetch_or(!level.objects.is_empty() || !level.common_prefixes.is_empty(), Ordering::Relaxed);
         match read {
             Err(error) if !self.is_absent_object(&error) => Err(self.failure("list", &error)),
             _ => Ok(level),

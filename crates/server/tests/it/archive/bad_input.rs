@@ -32,6 +32,7 @@ fn settings_that_cannot_be_meant_are_refused() {
         (&["--archive-keep", "1d"], "give --archive"),
         (&["--archive", &place, "--archive-every", "0"], "at least 1 second"),
         (&["--archive", &place, "--archive-keep", "0"], "archive_keep is 0"),
+        (&["--archive", &place, "--archive-keep", "7"], "archive_keep is 7 seconds"),
         (&["--archive", ""], "the place is empty"),
         (&["--archive", &site.path("data/inside")], "lies in, a data directory"),
         (&["--archive", &site.path("data")], "lies in, a data directory"),
@@ -167,6 +168,13 @@ fn an_empty_mount_point_is_not_taken_for_the_archive() {
     let server = Server::start(Path::new(&site.path("data")), &["--archive", &site.place(), "--archive-every", "1"]);
     put(&server, "k", "while it is not mounted");
     eventually("health says so", || health(&server)["problem"].to_string().contains("is empty, though this store's archive was begun"));
+    fs::rename(site.path("share"), site.place()).expect("nothing was written to the mount point");
+    caught_up(&server);
+
+    // The same while the server runs.
+    fs::rename(site.place(), site.path("share")).and_then(|()| fs::create_dir(site.place())).expect("an empty directory");
+    put(&server, "k", "after it was unmounted");
+    eventually("health says so again", || health(&server)["problem"].to_string().contains("is empty, though"));
     fs::rename(site.path("share"), site.place()).expect("nothing was written to the mount point");
     caught_up(&server);
     assert_eq!(site.restored(&[]), entries(&server));
