@@ -34,6 +34,8 @@ pub struct Restored<S> {
     pub history: HistoryId,
     pub record: RecordId,
     pub position: Position,
+    /// Whether the history has no later record.
+    pub is_end: bool,
     pub files: usize,
     /// Records after the snapshot.
     pub records: u64,
@@ -81,8 +83,19 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
             Ok((files, bytes)) => {
                 let Target { history, object, record, position } = target;
                 let (store, records) = (object.store.to_string(), record.number - route.snapshot.last.number);
-                let faults = texts(&faults);
-                return Ok(Restored { sink: opened, store, history: history.id(), record, position, files, records, bytes, faults });
+                let (faults, is_end) = (texts(&faults), record == history.end.last);
+                return Ok(Restored {
+                    sink: opened,
+                    store,
+                    history: history.id(),
+                    record,
+                    position,
+                    is_end,
+                    files,
+                    records,
+                    bytes,
+                    faults,
+                });
             }
             Err((error, object)) if error.is_of_one_object() => {
                 if let Kind::Log { lowest, .. } = object.kind {

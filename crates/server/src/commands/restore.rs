@@ -130,12 +130,18 @@ impl Restore {
             Err(Ok(error)) => return Err(Fatal::from(error).into()),
             Err(Err(error)) => return Err(error),
         };
-        let kvstore_archive::Restored { sink, store, history, record, position, files, records, bytes, faults } = restored;
+        let kvstore_archive::Restored { sink, store, history, record, position, is_end, files, records, bytes, faults } = restored;
         let identity = sink.finish(&store, record, position).map_err(Fatal::from)?;
         for fault in faults {
             writeln!(io::stderr(), "warning: {}; the restore did without it, and lacks nothing", escape_for_terminal(&fault))?;
         }
         let (revision, time) = (position.revision, time_text(position.stamp));
+        if is_end && matches!(self.at, Some(Moment::Time(at)) if at > position.stamp) {
+            writeln!(
+                io::stderr(),
+                "warning: the archive ends at {time}, before --at; if the store was written after that, those writes are missing"
+            )?;
+        }
         let what = format!("revision {revision} of {time} ({files} files and {records} records of log, {})", HumanBytes(bytes));
         let facts = json!({"revision": revision.0, "files": files, "bytes": bytes, "records": records, "time": time, "history": history.to_string()});
         self.done(&what, facts, &identity, &store)

@@ -41,6 +41,9 @@ fn a_lost_store_comes_back_whole_and_as_it_was_before_a_mistake() {
     assert_eq!(site.restored(&[]), last);
     assert_eq!(site.restored(&["--at", &time]), before_mistake);
     assert_eq!(site.restored(&["--at", &revision]), before_mistake);
+    // The writes of the last seconds may never have come.
+    let warning = |into, time: &str| text(&site.restore(into, &["--at", time]).stderr).contains("the archive ends at");
+    assert!(warning("late", &jiff::Timestamp::now().to_string()) && !warning("early", &time));
 }
 
 #[test]
