@@ -193,8 +193,9 @@ impl Chromium {
         self.wait(selector, &format!("document.querySelector({}) !== null", json!(selector)));
         let begun = Instant::now();
         while let Err(error) = self.try_ask(&format!("element/{}/click", self.find(selector)), &json!({})) {
-            // The page may have drawn it anew since it was found.
-            assert!(error.contains("stale element") && begun.elapsed() < DEADLINE, "a click on {selector}: {error}");
+            // The page may have replaced it since it was found, or its dialog may not be open yet.
+            let may_pass = ["stale element", "not interactable"].iter().any(|cause| error.contains(cause));
+            assert!(may_pass && begun.elapsed() < DEADLINE, "a click on {selector}: {error}");
         }
     }
 
