@@ -26,7 +26,7 @@ use crate::{
     snapshot_list::{FILES, ListedFile, SnapshotList, is_hash},
 };
 
-/// The object that tells a place that was never written to from an empty mount point.
+/// The marker object of an archive. Its absence after the first start means an unmounted or emptied place.
 pub(crate) const LABEL: &str = "kvstore-archive";
 pub(crate) const REQUESTS_METRIC: &str = "kvstore_archive_requests_total";
 

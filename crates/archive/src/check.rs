@@ -132,11 +132,7 @@ impl Check<'_> {
 
 /// What is missing that no marker accounts for.
 fn losses(histories: &[History<'_>]) -> Vec<String> {
-    let mut losses = Vec::new();
-    for history in histories {
-        let unmarked = history.holes().into_iter().filter(|(_, is_marked)| !is_marked);
-        losses.extend(unmarked.map(|(records, _)| format!("records {} to {} are missing from the log", records.start(), records.end())));
-    }
+    let mut losses: Vec<_> = histories.iter().flat_map(History::losses).collect();
     if histories.first().is_some_and(|newest| newest.bases_of(newest.end.last.number).next().is_none()) {
         losses.push("no snapshot leads to the newest log: it is not finished yet, or was deleted".into());
     }

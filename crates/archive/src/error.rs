@@ -16,7 +16,7 @@ pub enum ArchiveError {
     #[error("{0} holds no archive")]
     Empty(String),
     /// An object has a form that this version does not know.
-    #[error("{0} was written by a newer version, or is no part of an archive; use a newer kvstore, or move it away")]
+    #[error("{0} was written by a newer version, or is no part of an archive; use a newer kvstore. Move it only if no kvstore wrote it")]
     Newer(String),
     #[error("{0} is missing")]
     Missing(String),
@@ -46,7 +46,7 @@ impl ArchiveError {
         Self::Local(format!("the data directory can't be written: {error}; what was written so far has been removed"))
     }
 
-    /// Whether one object is at fault, so that others may do.
+    /// Whether the fault is confined to one object, so that a restore can try another snapshot.
     pub(crate) const fn is_of_one_object(&self) -> bool {
         matches!(self, Self::Missing(_) | Self::Damaged { .. })
     }

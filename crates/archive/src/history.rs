@@ -192,6 +192,12 @@ impl<'a> History<'a> {
         pairs.map(|(earlier, later)| (earlier.last + 1..=later.after, is_marked(earlier.last, later.after))).collect()
     }
 
+    /// A sentence for each hole that no marker accounts for.
+    pub(crate) fn losses(&self) -> impl Iterator<Item = String> + use<> {
+        let unmarked = self.holes().into_iter().filter(|(_, is_marked)| !is_marked);
+        unmarked.map(|(records, _)| format!("records {} to {} are missing from the log", records.start(), records.end()))
+    }
+
     /// When the first object was written that the other history does not have, by the clock of the storage.
     pub(crate) fn parted_from(&self, other: &Self) -> Timestamp {
         let own = self.objects().filter(|object| !other.contains(self.last_of(object)));

@@ -43,5 +43,7 @@ pub(crate) const SNAPSHOT_RETRY_WAIT_MAX: Duration = Duration::from_secs(900);
 pub(crate) const STOP_RETRY_WAIT: Duration = Duration::from_millis(250);
 /// How often the end of the log is compared with the archive, at least.
 pub(crate) const TICK_MAX: Duration = Duration::from_millis(250);
+/// The same while the server stops.
+pub(crate) const STOP_TICK: Duration = Duration::from_millis(10);
 /// Uploads that are so much later than they were due are a problem, also without an error.
 pub(crate) const LAG_MAX: Duration = Duration::from_secs(60);

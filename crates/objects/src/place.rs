@@ -31,12 +31,6 @@ impl PlaceError {
 }
 
 impl Place {
-    /// Whether it is a directory of this machine.
-    #[must_use]
-    pub fn is_directory(&self) -> bool {
-        self.directory().is_some()
-    }
-
     /// The directory as it was given, which may be relative.
     #[must_use]
     pub fn directory(&self) -> Option<&Path> {
@@ -117,7 +111,7 @@ mod tests {
             ("./s3://x", "./s3:/x", true),
         ] {
             let place: Place = typed.parse().unwrap();
-            assert_eq!((&*place.to_string(), place.is_directory()), (shown, is_directory), "{typed}");
+            assert_eq!((&*place.to_string(), place.directory().is_some()), (shown, is_directory), "{typed}");
             assert_eq!(shown.parse(), Ok(place));
         }
     }

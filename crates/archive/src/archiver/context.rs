@@ -8,7 +8,10 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::status::Status;
-use crate::{archive::Archive, limits::TICK_MAX};
+use crate::{
+    archive::Archive,
+    limits::{STOP_TICK, TICK_MAX},
+};
 
 /// How a store is archived.
 #[derive(Clone)]
@@ -51,7 +54,7 @@ impl Context {
     /// Waits until it is time to look again: a moment only, once the server stops.
     pub(super) async fn tick(&self) {
         if self.finish.run_until_cancelled(tokio::time::sleep(self.tick_length())).await.is_none() {
-            tokio::time::sleep(TICK_MAX / 25).await;
+            tokio::time::sleep(STOP_TICK).await;
         }
     }
 

@@ -87,7 +87,7 @@ fn store_files(
     match first_finding(context.options.check_database, checkpoint.path(), &mut pace) {
         _ if pace.is_stopped() => return Err(ArchiveError::local(CANCELLED)),
         Some(Finding { place, what, .. }) => {
-            let advice = "Look at the disk of the data (dmesg), and restore the archive";
+            let advice = "Look at the disk of the data (dmesg), and restore the archive into a new directory; keep this one for the writes that are not archived";
             return Err(ArchiveError::Local(format!("the store is damaged, so no snapshot is taken: {place}: {what}. {advice}")));
         }
         None => {}

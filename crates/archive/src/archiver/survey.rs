@@ -127,9 +127,7 @@ impl Survey {
     }
 
     fn loss(&self, history: &History<'_>) -> Option<String> {
-        let hole = history.holes().into_iter().find(|(_, is_marked)| !is_marked);
-        let hole = hole.map(|(records, _)| format!("records {} to {} are missing from the log", records.start(), records.end()));
-        hole.or_else(|| history.snapshots().find_map(|snapshot| self.fault(snapshot)))
+        history.losses().next().or_else(|| history.snapshots().find_map(|snapshot| self.fault(snapshot)))
     }
 
     /// The paths of the lists, the other objects and the files that may be deleted.

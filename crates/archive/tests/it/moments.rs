@@ -48,7 +48,7 @@ async fn two_hundred_random_seconds_restore_to_the_state_of_that_second() {
         for _ in 0..60 {
             rig.clock.advance(Duration::from_millis(random.random_range(1..2_900_000)));
             write_batches(&node, &mut random, &mut model).await;
-            // Stamps run ahead of a clock that stands.
+            // Each write at a frozen clock is stamped a microsecond later than the last.
             rig.clock.advance(Duration::from_millis(1));
             journal.push((rig.clock.now(), model.clone()));
         }

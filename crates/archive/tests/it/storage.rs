@@ -100,7 +100,7 @@ impl Storage {
     async fn store(&self, path: &Path, payload: PutPayload) -> Result<PutResult> {
         let stored = self.0.objects.put(path, payload).await?;
         let mut dates = self.0.dates.lock();
-        // The clock stands, and objects still have an order.
+        // Modification times increase strictly, also while the test clock is frozen.
         let now = self.0.clock.now().as_micros().cast_unsigned();
         let date = dates.values().filter(|date| (now..now + 1_000_000).contains(date)).max().map_or(now, |last| last + 1);
         dates.insert(path.clone(), date);

@@ -44,7 +44,7 @@ const FORKED: &str = "the cluster's leader lacks committed writes that this node
 pub(super) struct LeaderChecks {
     /// The last leader, with its term, whose log had all that is committed here.
     verified: Option<(u64, u64)>,
-    /// One lacked committed entries, and this node waits for a majority of the others.
+    /// A leader lacked committed entries, and this node waits for a majority of its peers to confirm that.
     is_forked: bool,
 }
 
@@ -64,7 +64,7 @@ impl<E: Replica> Member<E> {
         }
         self.note_log_ends(&answers);
         let is_settled = self.check_leader(&answers, checks).await;
-        // Data also differs where the others have lost commits, and that has another remedy.
+        // Positions also differ after the peers have lost commits: that is a fork, which `check_leader` handles.
         let may_condemn = checks.verified.is_some() || self.readiness.has_served() || self.raft.is_leader();
         self.compare_positions(&answers, may_condemn);
         is_settled
@@ -166,7 +166,7 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// The revision and the time of the last write up to an entry, if the log has both. While a copy is installed it may have others.
+    /// The revision and the time of the last write up to an entry, if the log has both. The installation of a snapshot may have replaced the entry.
     fn last_write(&self, up_to: LogId) -> Option<Position> {
         let read = |index| tokio::task::block_in_place(|| self.log.raft_log.read_piece(index..index + 1)).ok()?.pop();
         let last = read(up_to.index).filter(|last| last.log_id == up_to)?;
@@ -193,7 +193,7 @@ impl<E: Replica> Member<E> {
         };
         let Some(holds) = holds.await else { return Ok(Bytes::new()) };
         let mut answer = vec![u8::from(holds)];
-        if let Some(position) = self.last_write(entry).filter(|_| holds) {
+        if holds && let Some(position) = self.last_write(entry) {
             put_position(&mut answer, position);
         }
         Ok(answer.into())

@@ -170,7 +170,7 @@ impl Refusal<'_> {
     }
 }
 
-/// Enough of a key to tell it from others, and too little to matter if a secret was set in its place.
+/// The ends of an access key id: enough to identify it, and too little to leak a secret key that was set by mistake.
 fn abbreviated(key: &str) -> String {
     let end = key.get(key.len().saturating_sub(2)..).filter(|_| key.len() > 8);
     format!("{}…{}", key.get(..4).unwrap_or(key), end.unwrap_or_default())

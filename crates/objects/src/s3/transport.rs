@@ -45,7 +45,7 @@ const IDLE_MAX: Duration = Duration::from_secs(15);
 /// The slowest upload: one of three on a line of 10 kB/s.
 const BYTES_PER_SECOND_MIN: u64 = 3_000;
 /// Bytes that count as sent may still wait in buffers. So many are assumed at first, and twice as many after each
-/// time-out at a server that answers others.
+/// time-out at a server that answers other requests.
 const BUFFERED_BYTES_MIN: u64 = 512 << 10;
 /// Progress is noted by pieces of this size.
 const PIECE_BYTES: usize = 64 << 10;
@@ -111,7 +111,7 @@ impl Transport {
 
     /// Ends once a request with a body of this length has made no progress for too long, and gives that time.
     ///
-    /// The time for buffers to drain is granted only while the server answers others: then the line may be slow, and not the server gone.
+    /// The time for buffers to drain is granted only while the server answers other requests, which indicates a slow link.
     async fn silence(&self, progress: &Notify, length: u64, origin: String) -> Duration {
         let buffered = length.min(self.buffered_bytes.load(Ordering::Relaxed));
         let (draining, mut silence) = (Duration::from_secs(buffered / BYTES_PER_SECOND_MIN), Duration::ZERO);

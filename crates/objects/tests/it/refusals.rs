@@ -1,4 +1,4 @@
-//! The sentence for each refusal. What moto does not say comes from a mock, in the form that S3's documentation gives.
+//! The sentence for each refusal. What moto does not say comes from a mock, which was not compared with S3 itself.
 
 use std::sync::Arc;
 

@@ -183,6 +183,9 @@ impl Restore {
 
 /// Whether a directory has nothing but what a file system or a first start leaves. One that is not there has nothing.
 fn is_bare(dir: &Path) -> bool {
-    let is_left = |name: &str| name.starts_with('.') || name.starts_with("kvstore-") || ["lost+found", "files"].contains(&name);
-    fs::read_dir(dir).into_iter().flatten().flatten().all(|file| file.file_name().to_str().is_some_and(is_left))
+    fs::read_dir(dir).into_iter().flatten().flatten().all(|file| {
+        // The marker and the probes are files. A directory with that prefix is a scheduled backup.
+        let is_own = |name: &str| name.starts_with("kvstore-") && file.path().is_file();
+        file.file_name().to_str().is_some_and(|name| name.starts_with('.') || is_own(name) || ["lost+found", "files"].contains(&name))
+    })
 }

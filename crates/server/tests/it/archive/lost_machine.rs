@@ -78,6 +78,16 @@ fn a_container_restores_where_it_has_no_store_and_only_there() {
 }
 
 #[test]
+fn a_folder_of_backups_is_not_taken_for_an_empty_place() {
+    let site = Site::new();
+    let place = Path::new(&site.place()).to_owned();
+    fs::write(place.join("kvstore-archive"), "").expect("writable");
+    says(&expect_exit(&site.restore("data", &["--if-new"]), 0), &["holds no archive yet"]);
+    fs::create_dir(place.join("kvstore-20261221T120000Z")).expect("a directory");
+    says(&site.refused(&["--if-new"], 3), &["backup"]);
+}
+
+#[test]
 fn a_start_that_misses_writes_names_the_archive() {
     let site = Site::new();
     let server = site.serve("data");

@@ -71,13 +71,14 @@ fn a_script_reaches_nothing_outside_and_leaves_nothing_to_the_next() {
     }
 }
 
-/// Each of these takes hours within one call of Luau's own library, which does not look at the time.
+/// Each of these outlasts `DEADLINE` within one call of Luau's own library, which does not look at the time.
 #[test]
 fn a_long_search_or_sort_does_not_outlast_the_time_of_a_script() {
     let (server, _dir) = start(&[]);
     let mut waiting = [
-        "local a = string.rep('a', 1e6) return (a .. a):find(a .. 'b', 1, true)",
-        "local a, t = string.rep('a', 1e6), {} local two = {a .. 1, a .. 2} for i = 1, 2e5 do t[i] = two[i % 2 + 1] end table.sort(t)",
+        "local a = string.rep('a', 3e6) return (a .. a):find(a .. 'b', 1, true)",
+        "local a, long, t = string.rep('a', 1e6), {}, {} for i = 1, 16 do long[i] = a .. i end \
+         for i = 1, 1e6 do t[i] = long[i % 16 + 1] end table.sort(t)",
     ]
     .map(|script| {
         let mut wire = Wire::to(&server);
