@@ -11,7 +11,7 @@ use std::{
 use futures_util::future::join_all;
 use kvstore_postgres::{PostgresConfig, open_postgres};
 use kvstore_storage::{OpenError, Reason, StoreState};
-use kvstore_testkit::{Postgres, PostgresOptions};
+use kvstore_testkit::{Postgres, PostgresOptions, wait_until};
 use kvstore_types::{Item, Mutation, Ttl, WriteBatch};
 use tokio::{net::TcpListener, time::timeout};
 
@@ -82,6 +82,9 @@ fn a_read_only_primary_serves_reads_and_refuses_writes_as_not_applied() {
         let set = |value: &str| {
             postgres.sql("postgres", &format!("ALTER SYSTEM SET default_transaction_read_only = {value}")).expect("a setting");
             postgres.sql("postgres", "SELECT pg_reload_conf()").expect("an answer");
+            // The reload is asynchronous. A new session has the value only after all others were signalled.
+            let is_set = || Ok(postgres.sql("postgres", "SHOW default_transaction_read_only")?.trim() == value);
+            wait_until("the reload", DEADLINE, is_set).expect("the setting is in force");
         };
         set("on");
         becomes(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
