@@ -13,7 +13,7 @@ pub enum ArchiveError {
         "{place} holds another store, last written at {written}; restore it (`kvstore restore {place} --data-dir DIR`), or name a place of its own"
     )]
     OtherStore { place: String, written: String },
-    #[error("{0} holds no archive")]
+    #[error("{0} holds no archive; name the place that `serve --archive` was given")]
     Empty(String),
     /// An object has a form that this version does not know.
     #[error("{0} was written by a newer version, or is no part of an archive; use a newer kvstore. Move it only if no kvstore wrote it")]

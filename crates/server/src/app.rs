@@ -361,12 +361,14 @@ fn announce(settings: &Settings, address: SocketAddr, redis: Option<SocketAddr>,
             database::config(settings).map_or_else(|_| String::new(), |config| format!("PostgreSQL at {}", config.place()))
         }
     };
+    let archive = settings.archive_place().ok().flatten();
     let banner = Banner {
         scheme: settings.scheme(),
         address,
         redis,
         data: &data,
         memory_mb: settings.memory_mb,
+        archive: archive.as_ref(),
         needs_token: settings.token.is_some(),
         to_be_trusted: encryption.and_then(Encryption::to_be_trusted),
     };

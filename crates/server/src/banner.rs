@@ -6,6 +6,8 @@ use std::{
     path::Path,
 };
 
+use kvstore_objects::Place;
+
 pub(crate) struct Banner<'a> {
     pub(crate) scheme: &'a str,
     pub(crate) address: SocketAddr,
@@ -13,6 +15,7 @@ pub(crate) struct Banner<'a> {
     pub(crate) redis: Option<SocketAddr>,
     pub(crate) data: &'a str,
     pub(crate) memory_mb: u64,
+    pub(crate) archive: Option<&'a Place>,
     pub(crate) needs_token: bool,
     /// The certificate that clients have to be given, if it is self-signed.
     pub(crate) to_be_trusted: Option<&'a Path>,
@@ -35,6 +38,9 @@ impl Banner<'_> {
         let _ = writeln!(text, "  docs     {root}/   schema {root}/kv-store/schema/");
         let _ = writeln!(text, "  health   {root}/kv-store/v1/health/   metrics {root}/metrics");
         let _ = writeln!(text, "  data     {} (memory budget {} MiB)", self.data, self.memory_mb);
+        if let Some(place) = self.archive {
+            let _ = writeln!(text, "  archive  {place}");
+        }
         if let Some(file) = &file {
             let _ = writeln!(text, "  trust    kvstore get hello --url {root} --ca-file {file}");
         }

@@ -12,9 +12,9 @@ use indicatif::HumanBytes;
 use kvstore_archive::{CheckedArchive, is_archive, time_text};
 use kvstore_embedded::{CHECK_MEMORY_MB, check_database, check_embedded};
 use kvstore_objects::Place;
-use kvstore_storage::{BackupDir, CheckObserver, CheckProgress, Checked, Finding};
+use kvstore_storage::{BackupDir, CheckObserver, CheckProgress, Checked, Finding, OpenError};
 
-use super::restore::place_of;
+use super::{restore::place_of, wrong_directory};
 use crate::{
     archive,
     client_args::server::block_on_many,
@@ -69,7 +69,13 @@ impl Check {
         let checked = if BackupDir::is_one(&dir) {
             backup(&dir, &mut observer)
         } else {
-            Ok(check_embedded(&dir, &mut observer).map_err(Fatal::from)?)
+            let refusal = |error| match error {
+                OpenError::NotOurs(_) | OpenError::Unusable { .. } if !dir.join("IDENTITY").exists() => {
+                    wrong_directory::refusal(&dir, "data directory, backup or archive")
+                }
+                error => Fatal::from(error),
+            };
+            Ok(check_embedded(&dir, &mut observer).map_err(refusal)?)
         };
         observer.progress.end(observer.reached);
         if let Some(error) = observer.failed {

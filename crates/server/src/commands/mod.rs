@@ -23,6 +23,7 @@ mod serve;
 mod token;
 mod version;
 mod watch;
+mod wrong_directory;
 
 use clap::{ArgMatches, Command, CommandFactory, Parser, Subcommand};
 

@@ -17,7 +17,7 @@ use kvstore_storage::{BackupDir, Clock as _, SystemClock};
 use rustix::process::geteuid;
 use serde_json::json;
 
-use super::backup::check_place;
+use super::{backup::check_place, wrong_directory};
 use crate::{
     archive,
     client_args::server::block_on_many,
@@ -89,8 +89,10 @@ impl Restore {
                 ensure!(!names_moment, "{place} is a backup, which holds one moment; --at and --history are for an archive");
                 self.backup()
             }
-            // An empty directory may be an archive that is not begun; anything else gets the refusal of a backup.
-            Some(dir) if !is_archive(dir) && !((names_moment || self.if_new) && is_bare(dir)) => self.backup(),
+            // An empty directory may be an archive that is not begun.
+            Some(dir) if !is_archive(dir) && !((names_moment || self.if_new) && is_bare(dir)) => {
+                Err(wrong_directory::refusal(dir, "backup or archive").into())
+            }
             _ => block_on_many(self.archive(&place)),
         }
     }
@@ -136,11 +138,16 @@ impl Restore {
             writeln!(io::stderr(), "warning: {}; the restore did without it, and lacks nothing", escape_for_terminal(&fault))?;
         }
         let (revision, time) = (position.revision, time_text(position.stamp));
-        if is_end && matches!(self.at, Some(Moment::Time(at)) if at > position.stamp) {
-            writeln!(
+        match self.at {
+            Some(Moment::Time(at)) if is_end && at > position.stamp => writeln!(
                 io::stderr(),
                 "warning: the archive ends at {time}, before --at; if the store was written after that, those writes are missing"
-            )?;
+            )?,
+            Some(Moment::Revision(at)) if at != revision => writeln!(
+                io::stderr(),
+                "warning: no state ends with revision {at}, so the last one before it was restored; a number in --at is never a time"
+            )?,
+            _ => {}
         }
         let what = format!("revision {revision} of {time} ({files} files and {records} records of log, {})", HumanBytes(bytes));
         let facts = json!({"revision": revision.0, "files": files, "bytes": bytes, "records": records, "time": time, "history": history.to_string()});

@@ -89,6 +89,47 @@ fn a_restore_is_refused_into_data_and_at_a_moment_that_is_not_there() {
     }
 }
 
+/// The messages spoke of a backup's list, or advised an empty data directory.
+#[test]
+fn a_directory_near_the_archive_is_refused_with_the_one_that_was_meant() {
+    let site = Site::new();
+    let server = site.serve("data");
+    server.wait_for(&format!("  archive  {}", site.place()));
+    server.stop();
+    let snapshots = site.objects("snapshots")[0].parent().expect("a folder").display().to_string();
+    fs::create_dir(site.path("mount")).expect("a directory");
+    for (wrong, advice) in [
+        (site.path(""), format!("name one that it holds: {}", site.place())),
+        (site.path("place/files"), format!("a part of one; name {}\n", site.place())),
+        (snapshots, format!("a part of one; name {}\n", site.place())),
+        (site.path("mount"), "it is empty".into()),
+        (site.path("plaec"), "no such directory".into()),
+    ] {
+        for arguments in [&["restore", &wrong, "--data-dir", &site.path("new")][..], &["check", &wrong]] {
+            let output = run(kvstore(arguments), b"");
+            expect_exit(&output, 3);
+            says(&text(&output.stderr), &["backup or archive", &advice]);
+        }
+    }
+}
+
+/// After an earlier restore such a number lies among the skipped revisions, and gave the state of that restore without a word.
+#[test]
+fn unix_seconds_as_the_moment_get_a_warning() {
+    let site = Site::new();
+    let server = site.serve("lost");
+    put(&server, "k", "1");
+    server.stop();
+    expect_exit(&site.restore("data", &[]), 0);
+    let server = site.serve("data");
+    let (revision, _) = put(&server, "k", "2");
+    server.stop();
+    let output = site.restore("by-seconds", &["--at", "1798000000"]);
+    says(&expect_exit(&output, 0), &["restored revision 1 "]);
+    says(&text(&output.stderr), &["no state ends with revision 1798000000", "never a time"]);
+    assert!(!text(&site.restore("by-revision", &["--at", &revision]).stderr).contains("warning"));
+}
+
 #[test]
 fn two_servers_on_copies_of_one_directory_are_both_restored() {
     let site = Site::new();
