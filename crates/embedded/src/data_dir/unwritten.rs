@@ -34,8 +34,8 @@ pub(super) fn is_unwritten<T: Tables>(root: &Path) -> bool {
 fn look<T: Tables>(root: &Path) -> Option<bool> {
     for file in fs::read_dir(root).ok()? {
         let name = file.ok()?.file_name();
-        // Checkpoints are copies of the tables, which a start removes.
-        if name != "checkpoints" && !MADE_BY_A_START.iter().any(|known| name == *known) {
+        // Checkpoints are copies of the tables, which a start removes. A volume has lost+found, which a restore leaves alone.
+        if name != "checkpoints" && name != "lost+found" && !MADE_BY_A_START.iter().any(|known| name == *known) {
             return Some(false);
         }
     }
