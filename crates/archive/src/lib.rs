@@ -34,7 +34,7 @@ mod span;
 mod tests;
 
 pub use archive::{Archive, is_archive};
-pub use archiver::{Archiver, ArchiverOptions};
+pub use archiver::{Archiver, ArchiverOptions, admits};
 pub use check::{CheckedArchive, check};
 pub use error::ArchiveError;
 pub use history::HistoryId;

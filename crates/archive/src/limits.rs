@@ -23,6 +23,8 @@ pub(crate) const UPLOAD_BYTES_PER_SECOND: u64 = 32 << 20;
 pub(crate) const FILE_ATTEMPTS_MAX: u32 = 5;
 /// Plans of a restore that are made after objects turned out to be missing or damaged.
 pub(crate) const RESTORE_ATTEMPTS_MAX: usize = 32;
+/// More revisions than the writes of one sync take.
+pub(crate) const REVISIONS_OF_A_SYNC_MAX: i128 = 1_000_000;
 /// Log after which a snapshot is due, in bytes.
 pub(crate) const SNAPSHOT_LOG_BYTES: u64 = 32 << 30;
 /// The age at which a snapshot of a store with writes is due, at which a file without a list is deleted, and for which another writer has to

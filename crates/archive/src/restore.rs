@@ -130,26 +130,37 @@ async fn find<'a>(archive: &Archive, histories: &'a [History<'a>], wanted: Wante
         let (time, now) = (time_text(time), time_text(now));
         return Err(ArchiveError::Refused(format!("{time} is in the future: it is {now} now. Without --at the newest state is restored")));
     }
+    let unix_time = wanted.at.and_then(|at| at.as_unix_time(now));
+    let refuse = |obstacle: &Obstacle<'_>| refusal(archive.place(), histories, (wanted, unix_time), obstacle);
     // In a directory, a clock that was far ahead has dated the objects too.
     if let ([newest, other, ..], None) = (histories, wanted.history)
         && minus(newest.written, DAY) > now
     {
-        return Err(refusal(archive.place(), histories, wanted, &Obstacle::SideBySide(newest.id(), other.id())));
+        return Err(refuse(&Obstacle::SideBySide(newest.id(), other.id())));
     }
     let mut positions = Positions::new();
     loop {
         match select(histories, wanted, &positions) {
+            Ok(target) if unix_time.is_some() && wanted.at.is_some_and(|at| at.is_far_after(target.position)) => {
+                return Err(refuse(&Obstacle::SkippedRevision));
+            }
             Ok(target) => return Ok(target),
             Err(Obstacle::Unread(object)) => {
                 let records = archive.read_log(object).await?;
                 positions.insert(object.to_string(), records.iter().filter_map(|record| record.position).collect());
             }
-            Err(obstacle) => return Err(refusal(archive.place(), histories, wanted, &obstacle)),
+            Err(obstacle) => return Err(refuse(&obstacle)),
         }
     }
 }
 
-fn refusal(place: &str, histories: &[History<'_>], wanted: Wanted, obstacle: &Obstacle<'_>) -> ArchiveError {
+/// `unix_time`: what the wanted revision would be as a time.
+fn refusal(
+    place: &str,
+    histories: &[History<'_>],
+    (wanted, unix_time): (Wanted, Option<Timestamp>),
+    obstacle: &Obstacle<'_>,
+) -> ArchiveError {
     let at = wanted.at.map_or("its end".into(), |at| at.to_string());
     let choose = "choose one with --history";
     let what = match obstacle {
@@ -163,6 +174,7 @@ fn refusal(place: &str, histories: &[History<'_>], wanted: Wanted, obstacle: &Ob
         }
         Obstacle::BeforeFirstSnapshot => format!("{at} is before the first snapshot in {place}"),
         Obstacle::AfterLastRevision => format!("{at} is after the last one in {place}"),
+        Obstacle::SkippedRevision => format!("{at} was skipped by the store in {place}"),
         Obstacle::InGap => {
             format!("{place} has a gap before {at}: its server gave up log that it could not upload; choose a moment with --at")
         }
@@ -172,7 +184,8 @@ fn refusal(place: &str, histories: &[History<'_>], wanted: Wanted, obstacle: &Ob
         Obstacle::NoSnapshot => format!("no snapshot leads to the newest log in {place}: it was never finished, or was deleted"),
     };
     let spans: Vec<_> = histories.iter().flat_map(spans).map(|span| span.to_string()).collect();
-    let text = format!("{what}. Restorable: {}", if spans.is_empty() { "nothing".into() } else { spans.join("; ") });
+    let advice = unix_time.map(|time| format!(". If that number is a Unix time, give --at {}", time_text(time))).unwrap_or_default();
+    let text = format!("{what}{advice}. Restorable: {}", if spans.is_empty() { "nothing".into() } else { spans.join("; ") });
     match obstacle {
         Obstacle::Lost(..) | Obstacle::NoSnapshot => ArchiveError::Incomplete(text),
         Obstacle::InGap if wanted.at.is_none() => ArchiveError::Incomplete(text),

@@ -12,7 +12,8 @@ use kvstore_storage::{Position, RecordId};
 use kvstore_types::{Revision, Timestamp};
 
 use crate::{
-    history::{History, HistoryId},
+    history::{History, HistoryId, minus},
+    limits::{DAY, REVISIONS_OF_A_SYNC_MAX},
     object::Object,
     span::time_text,
 };
@@ -31,6 +32,18 @@ impl Moment {
             Self::Time(time) => i128::from(time.as_micros()) - i128::from(position.stamp.as_micros()),
             Self::Revision(revision) => i128::from(revision.0) - i128::from(position.revision.0),
         }
+    }
+
+    /// The time of the last year that a revision would be as Unix seconds, milliseconds or microseconds.
+    pub(crate) fn as_unix_time(self, now: Timestamp) -> Option<Timestamp> {
+        let Self::Revision(Revision(number)) = self else { return None };
+        let times = [1_000_000, 1_000, 1].into_iter().filter_map(|micros| i64::try_from(number).ok()?.checked_mul(micros));
+        times.map(Timestamp::from_micros).find(|time| minus(now, 365 * DAY) < *time && minus(*time, DAY) < now)
+    }
+
+    /// Whether more revisions lie between it and an earlier position than one sync has.
+    pub(crate) fn is_far_after(self, position: Position) -> bool {
+        matches!(self, Self::Revision(_)) && self.distance(position) > REVISIONS_OF_A_SYNC_MAX
     }
 }
 
@@ -85,6 +98,8 @@ pub(crate) enum Obstacle<'a> {
     BetweenBranches(HistoryId, HistoryId),
     BeforeFirstSnapshot,
     AfterLastRevision,
+    /// The revision lies far within those that a restore has skipped.
+    SkippedRevision,
     /// The records were given up, or no snapshot followed that.
     InGap,
     /// These records are missing, and no marker says so.

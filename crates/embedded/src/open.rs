@@ -13,7 +13,7 @@ use crate::{
     config::EmbeddedConfig,
     data_dir::{
         self,
-        identity::{Lineage, cluster_name},
+        identity::{Lineage, check_identity, cluster_name},
     },
     durable::{DurableEngine, LogOf, read_only},
     engine::Engine,
@@ -251,6 +251,13 @@ pub fn begin_restore(data_dir: &Path) -> Result<ArchiveRestore<impl Tables + use
 #[must_use]
 pub fn holds_store(data_dir: &Path) -> bool {
     data_dir::holds_store::<RocksTables>(data_dir)
+}
+
+/// The names that the store of a single node, and those that it was made from, have in an archive. None without a store. Blocks.
+#[must_use]
+pub fn archive_names(data_dir: &Path) -> Vec<String> {
+    let text = std::fs::read_to_string(data_dir.join("IDENTITY")).unwrap_or_default();
+    check_identity(data_dir, &text, None).into_iter().chain(Lineage::parse(&text).origins).collect()
 }
 
 /// When the store in a data directory that no process uses was last written, by the clock of then; `None` where that can't be told. Nothing

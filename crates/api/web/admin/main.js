@@ -51,14 +51,15 @@ function Health({ health }) {
   const isReachable = useShared(api.reachable);
   if (!isReachable) return html`<p id="health" class="bad" role="alert">Can’t reach the server. Trying again…</p>`;
   if (!health) return html`<p id="health" class="quiet"></p>`;
-  const { status, storage, cluster, rate } = health;
+  const { status, storage, cluster, archive, backup, rate } = health;
+  const state = [status, archive?.problem && "the archive has a problem", backup?.failed && "the last backup failed"].filter(Boolean).join(", ");
   const facts = [
     storage.backend,
     storage.disk_used_bytes != null && `${size(storage.disk_used_bytes)} on disk`,
     rate !== null && `${rate.toFixed(rate < 10 && rate > 0 ? 1 : 0)} writes/s`,
     cluster.total_nodes > 1 && `${cluster.healthy_nodes} of ${cluster.total_nodes} nodes`,
   ];
-  return html`<p id="health" class=${status === "healthy" ? "quiet" : "bad"}><span class="state">${status}</span><span class="more">${facts.filter(Boolean).map((fact) => ` · ${fact}`)}</span></p>`;
+  return html`<p id="health" class=${state === "healthy" ? "quiet" : "bad"} title=${archive?.problem ?? ""}><span class="state">${state}</span><span class="more">${facts.filter(Boolean).map((fact) => ` · ${fact}`)}</span></p>`;
 }
 
 function Page({ at, health, rights }) {

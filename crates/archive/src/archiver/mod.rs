@@ -87,11 +87,19 @@ impl Archiver {
     }
 }
 
+/// Refuses a place as the first start of a store would. `names`: the store's, and those of the stores that it was made from. Writes nothing.
+///
+/// # Errors
+/// The storage refuses or does not answer, or the place holds another store.
+pub async fn admits(archive: &Archive, names: &[String]) -> Result<(), ArchiveError> {
+    resume::refuse_other_store(archive, &archive.list().await?, names)
+}
+
 async fn adopt(archive: &Archive, source: &dyn ArchiveSource) -> Result<(), ArchiveError> {
     let objects = archive.list().await?;
     // A node that has yet to join its cluster can't tell. Its session will.
     if let Some(store) = source.name() {
-        resume::refuse_other_store(archive, &objects, &store, &source.origins())?;
+        resume::refuse_other_store(archive, &objects, &resume::names(&store, source))?;
     }
     archive.put(PROBE.into(), Bytes::new()).await?;
     archive.delete(vec![PROBE.into()]).await?;

@@ -48,7 +48,7 @@ async fn attempt(context: &Context, store: &str) -> Result<Cursor, ArchiveError>
         let advice = "mount it, or to begin again remove the file ARCHIVE from the data directory and restart";
         return Err(ArchiveError::Refused(format!("{} is empty, though this store's archive was begun there; {advice}", archive.place())));
     }
-    refuse_other_store(archive, &objects, store, &source.origins())?;
+    refuse_other_store(archive, &objects, &names(store, source))?;
     let survey = Survey::read(archive, objects).await?;
     let cursor = find_cursor(&survey.objects, store, source)?;
     source.hold_after(cursor.0.number);
@@ -61,7 +61,11 @@ async fn attempt(context: &Context, store: &str) -> Result<Cursor, ArchiveError>
     if let Some(time) = survey.restorable_until(cursor.0).filter(|_| status.base.is_none()) {
         status.baseless_since = Some(instant_of(context, time));
     }
-    tracing::info!(place = archive.place(), store, record = cursor.0.number, "the archive goes on");
+    if survey.objects.is_empty() {
+        tracing::info!(place = archive.place(), store, record = cursor.0.number, "a new archive is begun");
+    } else {
+        tracing::info!(place = archive.place(), store, record = cursor.0.number, "the archive goes on");
+    }
     Ok(cursor)
 }
 
@@ -79,25 +83,30 @@ fn instant_of(context: &Context, time: Timestamp) -> Instant {
 }
 
 /// Refuses a place that has objects, and none of this store or of one that it was made from.
-pub(super) fn refuse_other_store(archive: &Archive, objects: &[Object], store: &str, origins: &[String]) -> Result<(), ArchiveError> {
+pub(super) fn refuse_other_store(archive: &Archive, objects: &[Object], names: &[String]) -> Result<(), ArchiveError> {
     match objects.iter().map(|object| object.written).max() {
-        Some(written) if !objects.iter().any(|object| is_of(object, store, origins)) => {
+        Some(written) if !objects.iter().any(|object| is_of(object, names)) => {
             Err(ArchiveError::OtherStore { place: archive.place().to_owned(), written: time_text(written) })
         }
         _ => Ok(()),
     }
 }
 
-fn is_of(object: &Object, store: &str, origins: &[String]) -> bool {
-    *object.store == *store || origins.iter().any(|origin| *object.store == **origin)
+/// The name of a store, and those of the stores that it was made from.
+pub(super) fn names(store: &str, source: &dyn ArchiveSource) -> Vec<String> {
+    source.origins().into_iter().chain([store.to_owned()]).collect()
+}
+
+fn is_of(object: &Object, names: &[String]) -> bool {
+    names.iter().any(|name| *object.store == **name)
 }
 
 /// The last record that both the archive and the log have. Without one, the end of what this store archived before, so that the gap after it
 /// is marked; without that, the end of the log.
 fn find_cursor(objects: &[Object], store: &str, source: &dyn ArchiveSource) -> Result<Cursor, ArchiveError> {
-    let (end, origins) = (source.end(), source.origins());
+    let (end, names) = (source.end(), names(store, source));
     let mut run_ends: BTreeMap<u64, &Object> = BTreeMap::new();
-    for object in objects.iter().filter(|object| is_of(object, store, &origins)) {
+    for object in objects.iter().filter(|object| is_of(object, &names)) {
         let known = run_ends.entry(object.last.run).or_insert(object);
         if object.last.number > known.last.number {
             *known = object;

@@ -143,10 +143,9 @@ impl Restore {
                 io::stderr(),
                 "warning: the archive ends at {time}, before --at; if the store was written after that, those writes are missing"
             )?,
-            Some(Moment::Revision(at)) if at != revision => writeln!(
-                io::stderr(),
-                "warning: no state ends with revision {at}, so the last one before it was restored; a number in --at is never a time"
-            )?,
+            Some(Moment::Revision(at)) if at != revision => {
+                writeln!(io::stderr(), "warning: no state ends with revision {at}, so the last one before it was restored")?
+            }
             _ => {}
         }
         let what = format!("revision {revision} of {time} ({files} files and {records} records of log, {})", HumanBytes(bytes));

@@ -1,4 +1,4 @@
-//! The archive's place: whether a small object can be written, listed, read and deleted there.
+//! The archive's place: whether a small object can be written, listed, read and deleted there, and whether it holds another store.
 
 use std::time::Instant;
 
@@ -21,13 +21,23 @@ pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
         Err(error) => return Some(problem(&error.to_string(), Fault::Wrong)),
     };
     Some(match tried {
-        Ok(true) => Diagnosis::ok(CHECK, format!("an object was written, listed, read and deleted in {place}, in {:.0?}", begun.elapsed())),
+        Ok(true) => {
+            let detail = format!("an object was written, listed, read and deleted in {place}, in {:.0?}", begun.elapsed());
+            refusal_of_store(settings).await.map_or_else(|| Diagnosis::ok(CHECK, detail), |refusal| problem(&refusal, Fault::Wrong))
+        }
         Ok(false) => {
             let detail = format!("{place} does not list an object that was just written, or gives other bytes");
             Diagnosis::problem(CHECK, detail, "choose storage that does, without a cache before it")
         }
         Err(error) => problem(&message(&error), fault(&error)),
     })
+}
+
+/// Why a start would not take the place. A node of a cluster learns its name there from the others.
+async fn refusal_of_store(settings: &Settings) -> Option<String> {
+    let archive = crate::archive::of_settings(settings).ok()?.filter(|_| matches!(settings.cluster(), Ok(None)))?;
+    let names = kvstore_embedded::archive_names(&settings.data_dir);
+    kvstore_archive::admits(&archive, &names).await.err().map(|error| error.to_string())
 }
 
 /// Whether the place shows an object as it was written. The object is deleted also after a failure.

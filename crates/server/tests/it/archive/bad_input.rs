@@ -3,7 +3,10 @@
 use std::{fs, path::Path};
 
 use super::{Site, caught_up, entries, health, put, says};
-use crate::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::{
+    chromium::Browser,
+    running::{Server, eventually, expect_exit, kvstore, run, text},
+};
 
 /// The last bytes of a table of RocksDB.
 const TABLE_MAGIC: u64 = 0x88e2_41b7_85f4_cff7;
@@ -49,12 +52,20 @@ fn a_place_with_another_store_stops_a_server_on_an_empty_disk() {
     put(&server, "k", "1");
     let last = entries(&server);
     server.stop();
+    // The root of a new volume.
+    fs::create_dir_all(site.path("empty/lost+found")).expect("a directory");
+    let doctor =
+        |data| run(kvstore(&["doctor", "--listen", "127.0.0.1:0", "--data-dir", &site.path(data), "--archive", &site.place()]), b"");
     for _ in 0..2 {
+        says(&expect_exit(&doctor("empty"), 1), &["PROBLEM  archive", "holds another store", "-> restore it"]);
         let message = refused_start(&site, "empty", &["--archive", &site.place()]);
         says(&message, &["holds another store, last written at 20", &format!("kvstore restore {}", site.place()), "a place of its own"]);
     }
     // The advice works on what the refused start has left.
-    expect_exit(&site.restore("empty", &[]), 0);
+    says(&expect_exit(&site.restore("empty", &["--if-new"]), 0), &["restored revision 1 "]);
+    for data in ["data", "empty"] {
+        says(&text(&doctor(data).stdout), &["ok       archive"]);
+    }
     assert_eq!(entries(&site.serve("empty")), last);
 }
 
@@ -95,6 +106,7 @@ fn a_directory_near_the_archive_is_refused_with_the_one_that_was_meant() {
     let site = Site::new();
     let server = site.serve("data");
     server.wait_for(&format!("  archive  {}", site.place()));
+    server.wait_for("a new archive is begun");
     server.stop();
     let snapshots = site.objects("snapshots")[0].parent().expect("a folder").display().to_string();
     fs::create_dir(site.path("mount")).expect("a directory");
@@ -115,19 +127,39 @@ fn a_directory_near_the_archive_is_refused_with_the_one_that_was_meant() {
 
 /// After an earlier restore such a number lies among the skipped revisions, and gave the state of that restore without a word.
 #[test]
-fn unix_seconds_as_the_moment_get_a_warning() {
+fn a_unix_time_is_not_taken_for_a_revision() {
     let site = Site::new();
     let server = site.serve("lost");
     put(&server, "k", "1");
     server.stop();
     expect_exit(&site.restore("data", &[]), 0);
     let server = site.serve("data");
-    let (revision, _) = put(&server, "k", "2");
+    let (revision, time) = put(&server, "k", "2");
     server.stop();
-    let output = site.restore("by-seconds", &["--at", "1798000000"]);
+    let seconds = time.parse::<jiff::Timestamp>().expect("a time").as_second();
+    let advice = format!("If that number is a Unix time, give --at {}", time.split_once('.').expect("a fraction").0);
+    says(&site.refused(&["--at", &seconds.to_string()], 2), &["was skipped", &advice]);
+    says(&site.refused(&["--at", &format!("{seconds}000")], 2), &["after the last one", &advice]);
+
+    let output = site.restore("skipped", &["--at", "5000"]);
     says(&expect_exit(&output, 0), &["restored revision 1 "]);
-    says(&text(&output.stderr), &["no state ends with revision 1798000000", "never a time"]);
-    assert!(!text(&site.restore("by-revision", &["--at", &revision]).stderr).contains("warning"));
+    says(&text(&output.stderr), &["no state ends with revision 5000"]);
+    assert!(!text(&site.restore("exact", &["--at", &revision]).stderr).contains("warning"));
+}
+
+/// The page showed a green "healthy" while nothing was archived.
+#[test]
+fn the_data_browser_shows_a_problem_of_the_archive() {
+    let site = Site::new();
+    let (server, browser) = (site.serve("data"), Browser::start());
+    fs::rename(site.place(), site.path("share")).expect("movable");
+    put(&server, "k", "while it is away");
+    browser.open(&format!("{}/kv-store/admin/", server.url));
+    browser.wait("the problem", "document.querySelector('#health.bad')?.title.includes('there is no directory') === true");
+    says(&browser.run("return document.getElementById('health').innerText").to_string(), &["archive has a problem"]);
+    browser.picture("archive-problem");
+    fs::rename(site.path("share"), site.place()).expect("movable");
+    browser.wait("its end", "document.querySelector('#health.quiet')?.innerText.startsWith('healthy') === true");
 }
 
 #[test]
