@@ -90,18 +90,30 @@ pub(crate) fn histories(objects: &[Object]) -> Vec<History<'_>> {
 impl Run<'_> {
     /// The record that it goes on from, if the archive has that run.
     fn parent(&self, runs: &BTreeMap<u64, Self>) -> Option<RecordId> {
-        let links = self.objects.iter().filter_map(|object| Some((object.is_log(), object.before()?)));
+        let links = self.objects.iter().filter_map(|object| Some((*object, object.before()?)));
         let links = links.filter(|(_, before)| before.run != self.end.last.run && runs.contains_key(&before.run));
         // The log knows its predecessor; a gap's marker may guess it.
-        let named = links.max_by_key(|(is_log, before)| (*is_log, before.number)).map(|(_, before)| before);
-        named.or_else(|| {
-            // The object with the link is lost. What its store wrote before comes before it, so that the loss is seen.
-            let after = self.objects.iter().map(|object| object.after()).min()?;
-            let written = self.objects.iter().map(|object| object.written).min()?;
-            let ends = runs.values().map(|run| run.end);
-            let earlier = ends.filter(|end| end.store == self.end.store && end.last.number < after && end.written <= written);
-            earlier.map(|end| end.last).max_by_key(|last| last.number)
-        })
+        let (object, guess) = match links.max_by_key(|(object, before)| (object.is_log(), before.number)) {
+            Some((object, before)) if object.is_log() => return Some(before),
+            Some(link) => link,
+            None => {
+                // The object with the link is lost. What its store wrote before comes before it, so that the loss is seen.
+                let first = self.objects.iter().min_by_key(|object| object.after())?;
+                let written = self.objects.iter().map(|object| object.written).min()?;
+                let ends = runs.values().map(|run| run.end);
+                let earlier = ends.filter(|end| end.store == self.end.store && end.last.number < first.after() && end.written <= written);
+                (*first, earlier.map(|end| end.last).max_by_key(|last| last.number)?)
+            }
+        };
+        // Data that is older than that record was set back. Taken as its successor, it would hide the moments in between.
+        let is_set_back = runs.get(&guess.run)?.last_write_until(guess.number).is_some_and(|time| object.lowest().stamp < time);
+        (!is_set_back).then_some(guess)
+    }
+
+    /// The time of the last write in the objects that end up to this record.
+    fn last_write_until(&self, record: u64) -> Option<Timestamp> {
+        let with_writes = self.objects.iter().filter(|object| object.last.number <= record && object.position.revision.0 > 0);
+        with_writes.max_by_key(|object| object.last.number).map(|object| object.position.stamp)
     }
 }
 

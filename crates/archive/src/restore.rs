@@ -176,7 +176,7 @@ fn refusal(
         Obstacle::AfterLastRevision => format!("{at} is after the last one in {place}"),
         Obstacle::SkippedRevision => format!("{at} was skipped by the store in {place}"),
         Obstacle::InGap => {
-            format!("{place} has a gap before {at}: its server gave up log that it could not upload; choose a moment with --at")
+            format!("{place} has a gap before {at}: the server's log did not reach back to the archive's end; choose a moment with --at")
         }
         Obstacle::Lost(first, last) => {
             format!("records {first} to {last} are missing from the log in {place}, before {at}; choose a moment with --at")
