@@ -69,8 +69,9 @@ pub(super) async fn follow(context: &Context, store: &Arc<str>, cursor: Cursor) 
                     if follower.cursor.0.number > archived {
                         backoff = Backoff::default();
                     }
-                    let next_try_in_seconds = backoff.fail(context, Duration::ZERO).as_secs();
-                    tracing::error!(%error, next_try_in_seconds, "the log can't be archived; it is held meanwhile");
+                    if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
+                        tracing::error!(%error, next_try_in_seconds, "the log can't be archived; it is held meanwhile");
+                    }
                     context.status.lock().log_problem = Some(error.to_string());
                 }
             }

@@ -32,8 +32,9 @@ pub(super) async fn resume(context: &Context, store: &str) -> Cursor {
         match attempt(context, store).await {
             Ok(cursor) => return cursor,
             Err(error) => {
-                let next_try_in_seconds = backoff.fail(context, Duration::ZERO).as_secs();
-                tracing::error!(%error, next_try_in_seconds, "the archive can't be opened; the log is held meanwhile");
+                if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
+                    tracing::error!(%error, next_try_in_seconds, "the archive can't be opened; the log is held meanwhile");
+                }
                 context.status.lock().log_problem = Some(error.to_string());
                 backoff.wait(context).await;
             }

@@ -61,8 +61,9 @@ pub(super) async fn keep_snapshots(context: &Arc<Context>, store: &Arc<str>, can
             Some(Err(error)) => {
                 // Reading all tables again and again would take the disk from requests.
                 let least = if backoff.failures() == 0 { Duration::ZERO } else { began.elapsed().min(SNAPSHOT_RETRY_WAIT_MAX) };
-                let next_try_in_seconds = backoff.fail(context, least).as_secs();
-                tracing::error!(%error, next_try_in_seconds, "a snapshot or the retention of the archive failed; what it has stays");
+                if let Some(next_try_in_seconds) = backoff.fail(context, least) {
+                    tracing::error!(%error, next_try_in_seconds, "a snapshot or the retention of the archive failed; what it has stays");
+                }
                 context.status.lock().snapshot_problem = Some(error.to_string());
             }
         }
