@@ -39,6 +39,27 @@ tests:
               description: "`archive.problem` in its health says why. Without one, more is written than the line to the storage carries."
       - { eval_time: 16m, alertname: KvstoreArchiveBehind }
 
+  - name: the lead goes to the one node without an archive
+    interval: 1m
+    input_series:
+      - series: 'kvstore_archive_behind_seconds{job="kvstore", instance="n1"}'
+        values: 0x20
+      - series: 'kvstore_cluster_is_leader{job="kvstore", instance="n1"}'
+        values: 1x9 0x10
+      - series: 'kvstore_cluster_is_leader{job="kvstore", instance="n2"}'
+        values: 0x9 1x10
+      - series: 'kvstore_cluster_is_leader{job="without", instance="m1"}'
+        values: 1x20
+    alert_rule_test:
+      - { eval_time: 9m, alertname: KvstoreLeaderWithoutArchive }
+      - eval_time: 16m
+        alertname: KvstoreLeaderWithoutArchive
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n2 }
+            exp_annotations:
+              summary: "n2 leads without --archive, so nothing is archived"
+              description: "Give the same --archive to all nodes."
+
   - name: the only node that makes backups is gone
     interval: 1m
     input_series:

@@ -78,6 +78,14 @@ groups:
           summary: "A restore of {{ $labels.instance }} would lack the last {{ $value | humanizeDuration }}"
           description: "`archive.problem` in its health says why. Without one, more is written than the line to the storage carries."
 
+      - alert: KvstoreLeaderWithoutArchive
+        # Only the leader archives, so the other nodes report no lag.
+        expr: (kvstore_cluster_is_leader == 1 unless on (job, instance) kvstore_archive_behind_seconds) and on (job) kvstore_archive_behind_seconds
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} leads without --archive, so nothing is archived"
+          description: "Give the same --archive to all nodes."
+
       - alert: KvstoreCertificateEnds
         # For certificates that live for less than a month, take a fifth of their life. An expired one ends the scrapes, so the last value counts.
         expr: last_over_time(kvstore_tls_certificate_expiry_timestamp_seconds[1d]) - time() < 7 * 24 * 3600
