@@ -99,7 +99,9 @@ impl Archive {
         }
     }
 
-    pub(crate) fn place(&self) -> &str {
+    /// As messages name it.
+    #[must_use]
+    pub fn place(&self) -> &str {
         &self.place
     }
 

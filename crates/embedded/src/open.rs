@@ -19,6 +19,7 @@ use crate::{
     engine::Engine,
     from_archive::ArchiveRestore,
     log::{
+        archive_hold,
         change_feed::ChangeFeed,
         wal::{RecordId, mark},
     },
@@ -258,6 +259,12 @@ pub fn holds_store(data_dir: &Path) -> bool {
 pub fn archive_names(data_dir: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(data_dir.join("IDENTITY")).unwrap_or_default();
     check_identity(data_dir, &text, None).into_iter().chain(Lineage::parse(&text).origins).collect()
+}
+
+/// The place in which the store of a data directory is archived. Blocks.
+#[must_use]
+pub fn archive_place(data_dir: &Path) -> Option<String> {
+    archive_hold::read(data_dir).map(|note| note.place)
 }
 
 /// When the store in a data directory that no process uses was last written, by the clock of then; `None` where that can't be told. Nothing

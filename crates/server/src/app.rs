@@ -11,7 +11,7 @@ use std::{
 use anyhow::Context;
 use kvstore_api::{ApiOptions, App, ConnectionLimit, ServeOptions, TakeLink};
 use kvstore_archive::Archiver;
-use kvstore_embedded::{ChangesKept, EmbeddedConfig, open_cluster, open_embedded};
+use kvstore_embedded::{ChangesKept, EmbeddedConfig, Membership, open_cluster, open_embedded};
 use kvstore_service::{Limits, Service};
 use kvstore_storage::{Budget, MemoryPlan, Store, StoreError, SystemClock};
 use kvstore_types::{Consistency, limits::ARCHIVE_HOLD_BYTES_MAX};
@@ -107,7 +107,11 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
     let archive = archive::of_settings(settings)?;
     let plan = MemoryPlan::from_mb(settings.memory_mb);
     let budget = Budget::new(plan.in_flight);
-    let (store, links) = open_store(settings, plan, &budget.part(plan.answers), given.as_ref()).await?;
+    let Some(objection) = shutdown.run_until_cancelled(archive::objection(archive.as_ref(), settings)).await else {
+        return Ok(Ended::Exit(Exit::Ok));
+    };
+    let membership = cluster::membership(settings, given.as_ref(), objection?)?;
+    let (store, links) = open_store(settings, plan, &budget.part(plan.answers), membership).await?;
     let mut archiver = match shutdown.run_until_cancelled(archive::start(archive, settings, &*store, &budget)).await {
         Some(Ok(archiver)) => archiver,
         ended => {
@@ -288,14 +292,19 @@ fn cant_listen(flag: &str, address: SocketAddr, error: &io::Error) -> Fatal {
 /// A store; one of a cluster with what takes connections of the other nodes.
 type OpenStore = (Arc<dyn Store>, Option<TakeLink>);
 
-async fn open_store(settings: &Settings, memory: MemoryPlan, budget: &Budget, tls: Option<&Encryption>) -> anyhow::Result<OpenStore> {
+async fn open_store(settings: &Settings, memory: MemoryPlan, budget: &Budget, membership: Option<Membership>) -> anyhow::Result<OpenStore> {
     match settings.storage {
-        Storage::Embedded => open_data_dir(settings, memory, budget, tls).await,
+        Storage::Embedded => open_data_dir(settings, memory, budget, membership).await,
         Storage::Postgres => Ok((database::open(settings, budget).await?, None)),
     }
 }
 
-async fn open_data_dir(settings: &Settings, memory: MemoryPlan, budget: &Budget, tls: Option<&Encryption>) -> anyhow::Result<OpenStore> {
+async fn open_data_dir(
+    settings: &Settings,
+    memory: MemoryPlan,
+    budget: &Budget,
+    membership: Option<Membership>,
+) -> anyhow::Result<OpenStore> {
     if settings.cache().is_some() {
         tracing::warn!("REDIS_URL is set and not used: the embedded store has a cache of its own; Redis goes before PostgreSQL");
     }
@@ -308,7 +317,6 @@ async fn open_data_dir(settings: &Settings, memory: MemoryPlan, budget: &Budget,
         ..EmbeddedConfig::new(&settings.data_dir)
     };
     let clock = Arc::new(SystemClock::default());
-    let membership = cluster::membership(settings, tls)?;
     let opened = tokio::task::spawn_blocking(move || match membership {
         Some(membership) => open_cluster(&config, clock, membership).map(|(store, accept)| (store, Some(cluster::take_links(accept)))),
         None => open_embedded(&config, clock).map(|store| (store, None)),

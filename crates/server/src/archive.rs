@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use kvstore_archive::{Archive, Archiver, ArchiverOptions};
+use kvstore_archive::{Archive, ArchiveError, Archiver, ArchiverOptions};
 use kvstore_objects::{Fault, Place};
 use kvstore_storage::{BackupDir, Budget, Store, SystemClock, lies_within};
 
@@ -42,6 +42,21 @@ pub(crate) fn check_place(settings: &Settings) -> Result<(), Fatal> {
 fn is_taken(dir: &Path, data_dir: &Path) -> bool {
     let in_own = fs::canonicalize(dir).ok().zip(fs::canonicalize(data_dir).ok()).is_some_and(|(dir, data_dir)| dir.starts_with(data_dir));
     in_own || BackupDir::is_one(dir) || lies_within(&dir.join("files")).is_some()
+}
+
+/// Why this node must not form a new cluster: the place has an archive, so the cluster would serve an empty store in place of a lost one.
+/// Only the first start with a place waits for it.
+pub(crate) async fn objection(archive: Option<&Archive>, settings: &Settings) -> anyhow::Result<Option<String>> {
+    let is_new = |archive: &&Archive| kvstore_embedded::archive_place(&settings.data_dir).as_deref() != Some(archive.place());
+    let Some((archive, _)) = archive.filter(is_new).zip(settings.cluster()?) else { return Ok(None) };
+    match kvstore_archive::admits(archive, &[]).await {
+        Ok(()) => Ok(None),
+        Err(ArchiveError::OtherStore { place, written }) => Ok(Some(format!(
+            "{place} holds a store, last written at {written}, so no empty cluster is formed; on one node run `kvstore restore {place} --data-dir DIR` \
+             with a new directory and `kvstore cluster init`, or name another place"
+        ))),
+        Err(error) => Err(Fatal::from(error).into()),
+    }
 }
 
 /// Begins to archive a store. Only the first start with a place waits for it.

@@ -9,8 +9,12 @@ use parking_lot::Mutex;
 
 use crate::{settings::Settings, tls::Encryption};
 
-/// What the settings say of the cluster that this node is to be a part of, if it is.
-pub(crate) fn membership(settings: &Settings, certificate: Option<&Encryption>) -> anyhow::Result<Option<Membership>> {
+/// What the settings say of the cluster that this node is to be a part of, if it is. `objection`: a reason not to form a new one.
+pub(crate) fn membership(
+    settings: &Settings,
+    certificate: Option<&Encryption>,
+    objection: Option<String>,
+) -> anyhow::Result<Option<Membership>> {
     let Some(nodes) = settings.cluster()? else { return Ok(None) };
     let clients = Arc::new(Clients { options: settings.client_options(), known: Mutex::default() });
     let connect: Connect = Arc::new(move |url| {
@@ -18,10 +22,11 @@ pub(crate) fn membership(settings: &Settings, certificate: Option<&Encryption>) 
         Box::pin(async move { clients.link(&url).await })
     });
     let (secret, secret_also) = (settings.cluster_secret.clone().unwrap_or_default(), settings.cluster_secret_also.clone());
-    let objection = settings.weak_secret();
-    if let Some(reason) = &objection {
+    let weak_secret = settings.weak_secret();
+    if let Some(reason) = &weak_secret {
         tracing::warn!(reason, "the cluster's secret is short: no new cluster is formed with it, and a running one should change it");
     }
+    let objection = weak_secret.or(objection);
     Ok(Some(Membership { nodes, secret, secret_also, objection, listener_problem: certificate.map(Encryption::expiry), connect }))
 }
 

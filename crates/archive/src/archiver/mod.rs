@@ -104,15 +104,24 @@ async fn adopt(archive: &Archive, source: &dyn ArchiveSource) -> Result<(), Arch
     archive.put(PROBE.into(), Bytes::new()).await?;
     archive.delete(vec![PROBE.into()]).await?;
     archive.put(LABEL.into(), Bytes::new()).await?;
-    if let Err(error) = source.note(archive.place(), None) {
+    note_place(archive, source);
+    Ok(())
+}
+
+/// Until a node is part of a cluster each of its starts is a first one: it must not form a new cluster over the archive of a lost one.
+fn note_place(archive: &Archive, source: &dyn ArchiveSource) {
+    if archive.is_new_to(source)
+        && source.name().is_some()
+        && let Err(error) = source.note(archive.place(), None)
+    {
         context::report_note(&error);
     }
-    Ok(())
 }
 
 async fn run(context: Arc<Context>) {
     while !context.abort.is_cancelled() {
         let is_last = context.finish.is_cancelled();
+        note_place(&context.archive, &*context.source);
         let end = match (context.source.role(), context.source.name()) {
             (ArchiveRole::Leader, Some(store)) => Some(session(&context, store.into()).await),
             (ArchiveRole::Follower, _) => {

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use super::{Site, caught_up, entries, health, put, says};
+use super::{Site, caught_up, entries, health, histories, put, says};
 use crate::{
     chromium::Browser,
     running::{Server, eventually, expect_exit, kvstore, run, text},
@@ -17,11 +17,6 @@ fn refused_start(site: &Site, data: &str, arguments: &[&str]) -> String {
     let output = run(kvstore(&[&["serve", "--listen", "127.0.0.1:0", "--data-dir", &site.path(data)], arguments].concat()), b"");
     expect_exit(&output, 2);
     text(&output.stderr)
-}
-
-/// The histories that a message lists as restorable, the newest first.
-fn histories(message: &str) -> Vec<&str> {
-    message.split_once("Restorable: ").expect("a list").1.split("history ").filter_map(|rest| rest.get(..16)).collect()
 }
 
 #[test]

@@ -107,6 +107,11 @@ fn put(server: &Server, key: &str, value: &str) -> (String, String) {
     (member("revision"), member("updated_at"))
 }
 
+/// The histories that a message lists as restorable, the newest first.
+fn histories(message: &str) -> Vec<&str> {
+    message.split_once("Restorable: ").expect("a list").1.split("history ").filter_map(|rest| rest.get(..16)).collect()
+}
+
 #[track_caller]
 fn says(message: &str, parts: &[&str]) {
     assert!(parts.iter().all(|part| message.contains(part)), "{parts:?} are not all in: {message}");
