@@ -144,8 +144,9 @@ fn notes(histories: &[History<'_>]) -> Vec<String> {
     let mut notes = Vec::new();
     for (at, history) in histories.iter().enumerate() {
         let (id, marked) = (history.id(), history.holes().into_iter().filter(|(_, is_marked)| *is_marked));
-        let gap =
-            |(first, last)| format!("history {id} has a gap: its server gave up records {first} to {last}, which it could not upload");
+        let gap = |(first, last)| {
+            format!("history {id} has a gap: records {first} to {last} had left its server's log before they were archived")
+        };
         notes.extend(marked.map(|(records, _)| gap(records.into_inner())));
         let beside = histories.iter().skip(at + 1).filter(|other| history.is_rival_of(other));
         notes.extend(beside.map(|other| {
