@@ -82,7 +82,7 @@ fn a_read_only_primary_serves_reads_and_refuses_writes_as_not_applied() {
         let set = |value: &str| {
             postgres.sql("postgres", &format!("ALTER SYSTEM SET default_transaction_read_only = {value}")).expect("a setting");
             postgres.sql("postgres", "SELECT pg_reload_conf()").expect("an answer");
-            // The reload is asynchronous. A new session has the value only after all others were signalled.
+            // The reload is asynchronous: the postmaster sends SIGHUP to its backends before a new connection sees the value.
             let is_set = || Ok(postgres.sql("postgres", "SHOW default_transaction_read_only")?.trim() == value);
             wait_until("the reload", DEADLINE, is_set).expect("the setting is in force");
         };

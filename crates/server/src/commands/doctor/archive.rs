@@ -33,7 +33,7 @@ pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
     })
 }
 
-/// Why a start would not take the place. A node of a cluster learns its name there from the others.
+/// The error of a first start with this place. Not checked for a cluster, whose id is not in the identity file.
 async fn refusal_of_store(settings: &Settings) -> Option<String> {
     let archive = crate::archive::of_settings(settings).ok()?.filter(|_| matches!(settings.cluster(), Ok(None)))?;
     let names = kvstore_embedded::archive_names(&settings.data_dir);

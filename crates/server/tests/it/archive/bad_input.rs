@@ -57,7 +57,9 @@ fn a_place_with_another_store_stops_a_server_on_an_empty_disk() {
         says(&message, &["holds another store, last written at 20", &format!("kvstore restore {}", site.place()), "a place of its own"]);
     }
     // The advice works on what the refused start has left.
-    says(&expect_exit(&site.restore("empty", &["--if-new"]), 0), &["restored revision 1 "]);
+    site.copy("empty", "container");
+    says(&expect_exit(&site.restore("container", &["--if-new"]), 0), &["restored revision 1 "]);
+    expect_exit(&site.restore("empty", &[]), 0);
     for data in ["data", "empty"] {
         says(&text(&doctor(data).stdout), &["ok       archive"]);
     }
