@@ -63,6 +63,6 @@ pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
 
 /// Text from another machine, made fit for a message.
 pub(crate) fn one_line(text: &str) -> String {
-    const CHARS_MAX: usize = 300;
+    const CHARS_MAX: usize = 600;
     text.trim().chars().take(CHARS_MAX).map(|character| if character.is_control() { ' ' } else { character }).collect()
 }

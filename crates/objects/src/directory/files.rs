@@ -99,11 +99,11 @@ impl Files {
         }
     }
 
-    /// All objects under a prefix, in the order of their names.
-    pub(super) fn list(&self, prefix: &Path) -> Result<Vec<ObjectMeta>> {
+    /// The objects under a prefix whose names sort after `offset`, in the order of their names.
+    pub(super) fn list(&self, prefix: &Path, offset: &Path) -> Result<Vec<ObjectMeta>> {
         let (mut objects, mut folders) = (Vec::new(), vec![prefix.clone()]);
         while let Some(folder) = folders.pop() {
-            let level = self.read_folder(&folder)?;
+            let level = self.read_folder(&folder, offset)?;
             objects.extend(level.objects);
             folders.extend(level.common_prefixes);
         }
@@ -113,7 +113,7 @@ impl Files {
 
     /// The objects directly under a prefix, and the folders there that hold any.
     pub(super) fn list_level(&self, prefix: &Path) -> Result<ListResult> {
-        let mut level = self.read_folder(prefix)?;
+        let mut level = self.read_folder(prefix, &Path::default())?;
         for folder in std::mem::take(&mut level.common_prefixes) {
             if self.holds_object(&folder)? {
                 level.common_prefixes.push(folder);
@@ -148,13 +148,14 @@ impl Files {
     }
 
     fn holds_object(&self, prefix: &Path) -> Result<bool> {
-        let level = self.read_folder(prefix)?;
+        let level = self.read_folder(prefix, &Path::default())?;
         level.common_prefixes.iter().try_fold(!level.objects.is_empty(), |found, folder| Ok(found || self.holds_object(folder)?))
     }
 
-    fn read_folder(&self, prefix: &Path) -> Result<ListResult> {
+    fn read_folder(&self, prefix: &Path, offset: &Path) -> Result<ListResult> {
         let mut level = ListResult { common_prefixes: Vec::new(), objects: Vec::new(), extensions: Extensions::new() };
-        let read = fs::read_dir(self.path(prefix)).and_then(|mut entries| entries.try_for_each(|entry| add(&mut level, prefix, &entry?)));
+        let read =
+            fs::read_dir(self.path(prefix)).and_then(|mut entries| entries.try_for_each(|entry| add(&mut level, prefix, offset, &entry?)));
         self.was_used.fetch_or(!level.objects.is_empty() || !level.common_prefixes.is_empty(), Ordering::Relaxed);
         match read {
             Err(error) if !self.is_absent_object(&error) => Err(self.failure("list", &error)),
@@ -163,14 +164,18 @@ impl Files {
     }
 }
 
-fn add(level: &mut ListResult, prefix: &Path, entry: &fs::DirEntry) -> io::Result<()> {
+fn add(level: &mut ListResult, prefix: &Path, offset: &Path, entry: &fs::DirEntry) -> io::Result<()> {
     let name = entry.file_name();
     let name = name.to_str().filter(|name| !name.starts_with('.') && *name != "lost+found");
     let Some(location) = name.and_then(|name| Path::parse(format!("{prefix}/{name}")).ok()) else { return Ok(()) };
+    // Skipping a file here saves reading its metadata, which is most of the cost of a listing.
+    if location <= *offset && entry.file_type()?.is_file() {
+        return Ok(());
+    }
     // Links are followed: a folder may have been moved to another disk.
     match fs::metadata(entry.path()) {
         Ok(metadata) if metadata.is_dir() => level.common_prefixes.push(location),
-        Ok(metadata) if metadata.is_file() => level.objects.push(describe(location, &metadata)?),
+        Ok(metadata) if metadata.is_file() && location > *offset => level.objects.push(describe(location, &metadata)?),
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }

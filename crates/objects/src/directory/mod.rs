@@ -92,8 +92,12 @@ impl ObjectStore for Directory {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let prefix = prefix.cloned().unwrap_or_default();
-        let objects = self.clone().blocking(move |files| files.list(&prefix));
+        self.list_with_offset(prefix, &Path::default())
+    }
+
+    fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+        let (prefix, offset) = (prefix.cloned().unwrap_or_default(), offset.clone());
+        let objects = self.clone().blocking(move |files| files.list(&prefix, &offset));
         stream::once(objects).map_ok(|objects| stream::iter(objects).map(Ok)).try_flatten().boxed()
     }
 

@@ -1,7 +1,10 @@
 //! Credentials: keys, or those of a role by web identity, of a container or of an instance, in the order of AWS's tools.
 //! `object_store` fetches and renews those of roles.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use object_store::{
     RetryConfig,
@@ -11,6 +14,7 @@ use object_store::{
 
 use super::{
     endpoint::{Endpoint, aws_host},
+    role_service::{Overloaded, RoleService},
     transport::{Connector, Transport},
 };
 use crate::{
@@ -21,6 +25,7 @@ use crate::{
 
 const METADATA_ENDPOINT: &str = "http://169.254.169.254";
 const CONTAINER_ENDPOINT: &str = "http://169.254.170.2";
+const TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
 const SET_KEYS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; profiles in ~/.aws are not read";
 
 #[derive(Debug)]
@@ -28,6 +33,8 @@ pub(super) struct Credentials {
     place: Place,
     /// The error is advice. It is given at each request, since missing keys must not keep a server from starting again.
     provider: Result<(Source, AwsCredentialProvider), &'static str>,
+    /// Whether the provider has ever returned credentials, which proves that this machine has a role.
+    has_succeeded: AtomicBool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,27 +56,37 @@ impl Credentials {
     pub(super) fn new(place: &Place, access: &Access, endpoint: &Endpoint, retries: RetryConfig) -> Result<Self, PlaceError> {
         let provider = match choose(access, endpoint)? {
             Ok(Choice { source, url, settings }) => {
-                let connector = Connector(HttpClient::new(Transport::new(&url, access)?));
+                let uses_token_file = settings.iter().any(|(key, _)| *key == Key::ContainerCredentialsFullUri);
+                let token_file = access.get(TOKEN_FILE).filter(|_| uses_token_file).map(Into::into);
+                let connector = Connector(HttpClient::new(RoleService { transport: Transport::new(&url, access)?, token_file }));
                 let builder = AmazonS3Builder::new().with_bucket_name(endpoint.bucket()).with_retry(retries).with_http_connector(connector);
                 let store = settings.into_iter().fold(builder, |builder, (key, value)| builder.with_config(key, value)).build();
                 Ok((source, Arc::clone(store.map_err(|error| PlaceError::new(root_cause(&error)))?.credentials())))
             }
             Err(advice) => Err(advice),
         };
-        Ok(Self { place: place.clone(), provider })
+        Ok(Self { place: place.clone(), provider, has_succeeded: false.into() })
     }
 
     pub(super) async fn get(&self) -> Result<Arc<AwsCredential>, Failure> {
         let none = |advice: &str| format!("no credentials for {}: {advice}", self.place);
         let (source, provider) = self.provider.as_ref().map_err(|advice| Failure::wrong(none(advice)))?;
         let credential = provider.get_credential().await.map_err(|error| {
-            let (fault, cause) = (cause::<Failure>(&error).map_or(Fault::Wrong, |failure| failure.fault), root_cause(&error));
+            let is_overloaded = cause::<Overloaded>(&error).is_some();
+            let fault =
+                if is_overloaded { Fault::Unreachable } else { cause::<Failure>(&error).map_or(Fault::Wrong, |failure| failure.fault) };
+            let cause = root_cause(&error);
             match source {
+                // If the metadata service has never responded, this machine is probably not an EC2 instance.
+                Source::Instance if is_overloaded || self.has_succeeded.load(Ordering::Relaxed) => {
+                    Failure::unreachable(none(&format!("the instance metadata service is unavailable: {cause}")))
+                }
                 Source::Keys | Source::Instance => Failure::wrong(none(SET_KEYS)),
                 Source::WebIdentity => Failure { fault, message: none(&format!("AWS_ROLE_ARN can't be assumed: {cause}")) },
                 Source::Container => Failure { fault, message: none(&format!("the container's role can't be had: {cause}")) },
             }
         })?;
+        self.has_succeeded.store(true, Ordering::Relaxed);
         // They become headers.
         if credential.key_id.bytes().chain(credential.token.iter().flat_map(|token| token.bytes())).all(|byte| byte.is_ascii_graphic()) {
             Ok(credential)
@@ -107,11 +124,12 @@ fn choose(access: &Access, endpoint: &Endpoint) -> Result<Result<Choice, &'stati
         return chosen(Source::Container, CONTAINER_ENDPOINT, vec![(Key::ContainerCredentialsRelativeUri, path.to_owned())]);
     }
     if let Some(full) = url(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])? {
-        let token = settings(&[(Key::ContainerAuthorizationTokenFile, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")]);
-        if token.is_empty() {
+        if access.get(TOKEN_FILE).is_none() {
             return Ok(Err("AWS_CONTAINER_CREDENTIALS_FULL_URI is set; set AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE too"));
         }
-        return chosen(Source::Container, &full, [token, vec![(Key::ContainerCredentialsFullUri, full.clone())]].concat());
+        // The library requires a token file, but `RoleService` reads the real one.
+        let settings = vec![(Key::ContainerAuthorizationTokenFile, "/dev/null".into()), (Key::ContainerCredentialsFullUri, full.clone())];
+        return chosen(Source::Container, &full, settings);
     }
     // An instance's role means nothing to other storage, and must not be sent there unasked.
     let metadata = url(&["AWS_METADATA_ENDPOINT", "AWS_EC2_METADATA_SERVICE_ENDPOINT"])?;

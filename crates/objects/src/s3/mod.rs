@@ -3,8 +3,10 @@
 
 mod bucket;
 mod credentials;
+mod encryption;
 mod endpoint;
 mod refusal;
+mod role_service;
 mod signer;
 mod transport;
 
@@ -38,7 +40,7 @@ pub(crate) fn open(place: &Place, bucket: &str, prefix: &Path, access: &Access) 
     let url = endpoint.bucket_url(endpoint.first_region());
     let credentials = Credentials::new(place, access, &endpoint, RETRIES)?;
     let signer = Signer::new(place.clone(), endpoint, credentials, Transport::new(&url, access)?);
-    let store = AmazonS3Builder::new()
+    let store = encryption::configure(AmazonS3Builder::new(), access)?
         .with_bucket_name(bucket)
         // The URL is then taken as it is.
         .with_virtual_hosted_style_request(true)

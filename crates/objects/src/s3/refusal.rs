@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, Method, StatusCode, header::DATE};
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
-use object_store::client::HttpRequest;
+use object_store::{aws::AwsCredential, client::HttpRequest};
 
 use super::endpoint::{Endpoint, is_region};
 use crate::{
@@ -47,7 +47,7 @@ pub(super) struct Refusal<'a> {
     pub(super) endpoint: &'a Endpoint,
     /// The one that the request was signed for.
     pub(super) region: &'a str,
-    pub(super) key: &'a str,
+    pub(super) credential: &'a AwsCredential,
     pub(super) action: Action,
     pub(super) status: StatusCode,
     pub(super) headers: &'a HeaderMap,
@@ -86,6 +86,9 @@ impl Refusal<'_> {
             Failure::unreachable(format!("{place} is full ({}); make room there, or shorten --archive-keep", self.answer()))
         } else if let Some(message) = self.wrong_clock(now).or_else(|| self.wrong_region()).or_else(|| self.wrong_setting(&host)) {
             Failure::wrong(message)
+        } else if self.status == StatusCode::PAYLOAD_TOO_LARGE || self.code() == "EntityTooLarge" {
+            let advice = "raise the request size limit of the object store, and of any proxy in front of it, to at least 64 MiB";
+            Failure::wrong(format!("{host} rejected an upload because of its size ({}); {advice}", self.answer()))
         } else if self.is_transient() || matches!(self.code(), "NoSuchUpload" | "RequestTimeTooSkewed") {
             Failure::unreachable(format!("{host} can't serve now: {}", self.answer()))
         } else if self.code().is_empty() && !self.body.is_empty() || self.status.is_success() {
@@ -124,23 +127,48 @@ impl Refusal<'_> {
     }
 
     fn wrong_setting(&self, host: &str) -> Option<String> {
-        let (place, key) = (self.place, abbreviated(self.key));
-        Some(match (self.code(), self.status) {
-            ("NoSuchBucket", _) => format!("there is no bucket `{}` at {host}; make it, or correct --archive", self.endpoint.bucket()),
-            ("InvalidAccessKeyId", _) => format!("{host} does not know the key {key}; correct AWS_ACCESS_KEY_ID, or AWS_ENDPOINT_URL"),
-            ("SignatureDoesNotMatch", _) => format!("the secret does not belong to the key {key}; correct AWS_SECRET_ACCESS_KEY"),
-            ("ExpiredToken" | "InvalidToken", _) => format!("the session of the key {key} is not valid any more; renew AWS_SESSION_TOKEN"),
+        let (place, key) = (self.place, abbreviated(&self.credential.key_id));
+        // MinIO reports an expired temporary key as an unknown key.
+        let is_temporary = self.credential.token.is_some();
+        let (cause, advice) = match (self.code(), self.status) {
+            ("NoSuchBucket", _) => {
+                return Some(format!("there is no bucket `{}` at {host}; make it, or correct --archive", self.endpoint.bucket()));
+            }
+            ("InvalidAccessKeyId", _) if is_temporary => (
+                format!("{host} does not know the temporary key {key}, which may have expired"),
+                "renew the key and AWS_SESSION_TOKEN, or correct AWS_ENDPOINT_URL",
+            ),
+            ("InvalidAccessKeyId", _) => (format!("{host} does not know the key {key}"), "correct AWS_ACCESS_KEY_ID, or AWS_ENDPOINT_URL"),
+            ("SignatureDoesNotMatch", _) => (format!("the secret does not belong to the key {key}"), "correct AWS_SECRET_ACCESS_KEY"),
+            ("ExpiredToken" | "InvalidToken", _) => {
+                (format!("the session of the key {key} is not valid any more"), "renew AWS_SESSION_TOKEN")
+            }
             ("InvalidObjectState", _) => {
-                format!("objects of {place} were moved to cold storage; bring them back, and remove the bucket's rule that moves them")
+                (format!("objects of {place} were moved to cold storage"), "bring them back, and remove the bucket's rule that moves them")
             }
             (code, StatusCode::FORBIDDEN) if code == "AccessDenied" || self.body.is_empty() => {
-                format!(
-                    "the key {key} may not {} {place}; it needs s3:ListBucket, GetObject, PutObject and DeleteObject there",
-                    self.action.verb()
-                )
+                let advice = if self.message().is_some_and(|message| message.to_ascii_lowercase().contains("kms")) {
+                    "it needs kms:GenerateDataKey and kms:Decrypt on the KMS key"
+                } else {
+                    "it needs s3:ListBucket, GetObject, PutObject and DeleteObject there"
+                };
+                (format!("the key {key} may not {} {place}", self.action.verb()), advice)
             }
             _ => return None,
-        })
+        };
+        let quoted = self.message().filter(|message| message.trim_end_matches('.') != "Access Denied");
+        Some(format!("{cause}{}; {advice}", quoted.map(|message| format!(" ({host} responded: {message})")).unwrap_or_default()))
+    }
+
+    /// The provider's own message, without any credential that it repeats.
+    fn message(&self) -> Option<String> {
+        let AwsCredential { key_id, token, .. } = self.credential;
+        let mut message = self.element("Message").filter(|message| !message.trim().is_empty())?.replace(key_id, &abbreviated(key_id));
+        if let Some(token) = token {
+            message = message.replace(token, "…");
+        }
+        let entities = [("&quot;", "\""), ("&#34;", "\""), ("&apos;", "'"), ("&#39;", "'"), ("&lt;", "<"), ("&gt;", ">"), ("&amp;", "&")];
+        Some(one_line(&entities.into_iter().fold(message, |message, (entity, character)| message.replace(entity, character))))
     }
 
     /// As MinIO, Ceph and Backblaze say it.
@@ -153,7 +181,7 @@ impl Refusal<'_> {
     /// The status, and the storage's own words.
     fn answer(&self) -> String {
         let code = self.element("Code").or(self.status.canonical_reason()).unwrap_or_default();
-        let message = self.element("Message").map(|message| format!(": {message}")).unwrap_or_default();
+        let message = self.message().map(|message| format!(": {message}")).unwrap_or_default();
         one_line(&format!("{} {code}{message}", self.status.as_u16()))
     }
 
@@ -162,12 +190,17 @@ impl Refusal<'_> {
     }
 
     fn element(&self, name: &str) -> Option<&str> {
-        Some(self.body.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
+        element(self.body, name)
     }
 
     fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
+}
+
+/// The text of the first XML element with this name.
+pub(super) fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
+    Some(document.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
 }
 
 /// The ends of an access key id: enough to identify it, and too little to leak a secret key that was set by mistake.

@@ -6,9 +6,11 @@
 use std::sync::OnceLock;
 
 use async_trait::async_trait;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use http::{Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt;
+use md5::{Digest as _, Md5};
 use object_store::{
     aws::{AwsAuthorizer, AwsCredential},
     client::{HttpError, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody, HttpService},
@@ -18,7 +20,7 @@ use ring::digest::{Context, Digest, SHA256};
 use super::{
     credentials::Credentials,
     endpoint::Endpoint,
-    refusal::{Action, Refusal},
+    refusal::{Action, Refusal, element},
     transport::{Transport, chunks, not_retried, retried},
 };
 use crate::{
@@ -51,11 +53,11 @@ impl Signer {
     /// Sends a request, and once more if the answer names another region.
     async fn exchange(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         let credential = self.credentials.get().await.map_err(not_retried)?;
-        let (action, digest) = (Action::of(request), digest(request.body()).await?);
+        let (action, digests) = (Action::of(request), digests(request.body()).await?);
         let mut region = self.region.get().map_or(self.endpoint.first_region(), String::as_str).to_owned();
         let mut may_move = self.endpoint.configured_region().is_none();
         loop {
-            let signed = self.sign(request, &region, &credential, &digest).map_err(not_retried)?;
+            let signed = self.sign(request, &region, &credential, &digests).map_err(not_retried)?;
             let (mut head, body) = self.transport.call(signed).await?.into_parts();
             if head.status.is_success() && action != Action::List {
                 self.region.get_or_init(|| region);
@@ -65,12 +67,19 @@ impl Signer {
             let text = String::from_utf8_lossy(&body);
             // Any web page would be parsed as an empty listing.
             if head.status.is_success() && text.contains("</ListBucketResult>") {
+                if is_dead_end(request, &text) {
+                    return Err(not_retried(Failure::wrong(format!(
+                        "the listing of {} is truncated and has no continuation token for the next page, so objects may be missing from it; \
+                         upgrade the object store to a version that supports ListObjectsV2",
+                        self.place
+                    ))));
+                }
                 self.region.get_or_init(|| region);
                 return Ok(HttpResponse::from_parts(head, body.into()));
             }
-            let (place, endpoint, key) = (&self.place, &self.endpoint, credential.key_id.as_str());
+            let (place, endpoint, credential) = (&self.place, &self.endpoint, &*credential);
             let refusal =
-                Refusal { place, endpoint, region: &region, key, action, status: head.status, headers: &head.headers, body: &text };
+                Refusal { place, endpoint, region: &region, credential, action, status: head.status, headers: &head.headers, body: &text };
             if refusal.is_absent_object() {
                 if action == Action::Delete {
                     head.status = StatusCode::NO_CONTENT;
@@ -89,14 +98,18 @@ impl Signer {
         }
     }
 
-    fn sign(&self, request: &HttpRequest, region: &str, credential: &AwsCredential, digest: &Digest) -> Result<HttpRequest, Failure> {
+    fn sign(&self, request: &HttpRequest, region: &str, credential: &AwsCredential, digests: &Digests) -> Result<HttpRequest, Failure> {
         let unsigned =
             |error: &(dyn std::error::Error + 'static)| Failure::wrong(format!("{} can't be used: {}", self.place, root_cause(error)));
         let mut request = request.clone();
         let url = request.uri().to_string().replacen(&self.endpoint.host(self.endpoint.first_region()), &self.endpoint.host(region), 1);
         *request.uri_mut() = url.parse().map_err(|error| unsigned(&error))?;
+        // AWS rejects an upload without this header if the bucket has Object Lock.
+        if request.method() == Method::PUT {
+            request.headers_mut().insert("content-md5", HeaderValue::from_str(&digests.md5).map_err(|error| unsigned(&error))?);
+        }
         let authorizer = AwsAuthorizer::new(credential, "s3", region);
-        authorizer.try_authorize(&mut request, Some(digest.as_ref())).map_err(|error| unsigned(&error))?;
+        authorizer.try_authorize(&mut request, Some(digests.sha256.as_ref())).map_err(|error| unsigned(&error))?;
         Ok(request)
     }
 
@@ -119,13 +132,32 @@ impl HttpService for Signer {
     }
 }
 
-/// The SHA-256 that is signed, and that the storage compares with what it has received.
-async fn digest(body: &HttpRequestBody) -> Result<Digest, HttpError> {
+/// Whether a page of a listing is truncated without leading to the next page. `object_store` would treat a page without a token as the
+/// last one, and would follow a repeated token forever.
+fn is_dead_end(request: &HttpRequest, page: &str) -> bool {
+    let mut query = url::form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
+    match element(page, "NextContinuationToken").filter(|token| !token.is_empty()) {
+        Some(next) => query.any(|(name, sent)| name == "continuation-token" && sent == next),
+        None => element(page, "IsTruncated").is_some_and(|truncated| truncated.trim().eq_ignore_ascii_case("true")),
+    }
+}
+
+/// The checksums of a request body, which the object store compares with the bytes that it receives.
+struct Digests {
+    sha256: Digest,
+    /// Encoded in Base64.
+    md5: String,
+}
+
+async fn digests(body: &HttpRequestBody) -> Result<Digests, HttpError> {
     let chunks = chunks(body);
     let hash = move || {
-        let mut context = Context::new(&SHA256);
-        chunks.for_each(|chunk| context.update(&chunk));
-        context.finish()
+        let (mut sha256, mut md5) = (Context::new(&SHA256), Md5::new());
+        for chunk in chunks {
+            sha256.update(&chunk);
+            md5.update(&chunk);
+        }
+        Digests { sha256: sha256.finish(), md5: STANDARD.encode(md5.finalize()) }
     };
     if body.content_length() <= SMALL_BODY_BYTES_MAX {
         return Ok(hash());

@@ -153,7 +153,7 @@ impl HttpService for Transport {
 }
 
 /// A failure after which `object_store` sends the request again. Any request of an archive may arrive twice.
-pub(super) fn retried(failure: Failure) -> HttpError {
+pub(super) fn retried(failure: impl std::error::Error + Send + Sync + 'static) -> HttpError {
     HttpError::new(HttpErrorKind::Request, failure)
 }
 

@@ -68,3 +68,29 @@ async fn missing_credentials_are_named_and_no_token_is_shown() {
     }
     assert!(!mock.requests().iter().any(|request| request.is_list()));
 }
+
+#[tokio::test]
+async fn a_container_token_file_may_end_with_a_newline() {
+    let mock = StorageProxy::mock(|request| match &*request.target {
+        "/container" if request.header("authorization") == "identity" => Answer::new(200, ROLE),
+        _ if request.is_list() => Answer::new(200, EMPTY_LISTING),
+        _ => Answer::new(403, ""),
+    });
+    let (mock, token) = (mock.unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let url = format!("http://127.0.0.1:{}/container", mock.port());
+    let more = [("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url), ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.path().to_str().unwrap())];
+    for contents in ["identity\n", "\u{feff}identity\r\n"] {
+        std::fs::write(&token, contents).unwrap();
+        opened(PLACE, &without_keys(&mock, &more)).list_with_delimiter(None).await.unwrap();
+    }
+    std::fs::write(&token, "two\nlines").unwrap();
+    let (fault, text) = explained(opened(PLACE, &without_keys(&mock, &more)).list_with_delimiter(None).await);
+    assert!(fault == Fault::Wrong && text.contains("must contain a single line"), "{text}");
+}
+
+#[tokio::test]
+async fn an_overloaded_metadata_service_is_a_temporary_failure() {
+    let mock = StorageProxy::mock(|_| Answer::new(503, "")).unwrap();
+    let (fault, text) = explained(opened(PLACE, &without_keys(&mock, &[])).list_with_delimiter(None).await);
+    assert!(fault == Fault::Unreachable && text.contains("metadata service is unavailable") && text.contains("503"), "{text}");
+}

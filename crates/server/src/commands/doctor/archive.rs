@@ -9,6 +9,8 @@ use super::diagnosis::Diagnosis;
 use crate::settings::{Settings, object_access};
 
 const CHECK: &str = "archive";
+/// The size of the parts in which the server uploads large files.
+const PART_BYTES: usize = 8 << 20;
 const CONTENT: &[u8] = b"Written by `kvstore doctor`. It may be deleted.\n";
 
 pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
@@ -46,11 +48,23 @@ async fn try_object(store: &dyn ObjectStore) -> object_store::Result<bool> {
     store.put(&name, CONTENT.into()).await?;
     let shown = async {
         let is_listed = store.list_with_delimiter(None).await?.objects.iter().any(|object| object.location == name);
-        Ok(store.get(&name).await?.bytes().await? == CONTENT && is_listed)
+        let is_intact = store.get(&name).await?.bytes().await? == CONTENT;
+        try_multipart_upload(store, &name).await?;
+        Ok(is_intact && is_listed)
     };
     let shown = shown.await;
     let deleted = store.delete(&name).await;
     shown.and_then(|is_shown| deleted.map(|()| is_shown))
+}
+
+/// Uploads one full-size part, which reveals a request size limit that small objects do not reach.
+async fn try_multipart_upload(store: &dyn ObjectStore, name: &Path) -> object_store::Result<()> {
+    let mut upload = store.put_multipart(name).await?;
+    if let Err(error) = upload.put_part(vec![0; PART_BYTES].into()).await {
+        let _ = upload.abort().await;
+        return Err(error);
+    }
+    upload.complete().await.map(drop)
 }
 
 /// A message has its advice after a semicolon, where it has any.
