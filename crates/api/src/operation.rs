@@ -61,6 +61,7 @@ macro_rules! with_operations {
             Restore      restore       Write     [POST "/kv-store/v1/restore/"]                              []
             ReadMany     read_many     Read      [POST "/kv-store/v1/read/"]                                 []
             Backup       backup        Unshed    [GET "/kv-store/v1/backup/", HEAD "/kv-store/v1/backup/"]   [BadQuery, BackupUnderWay, Unavailable, NotSupported, NoSpace]
+            SnapshotArchive snapshot_archive Unshed [POST "/kv-store/v1/archive/snapshot/"]                  [BadQuery, NotSupported]
             Changes      changes       Unshed    [GET "/kv-store/v1/changes/", HEAD "/kv-store/v1/changes/"] [BadQuery, ChangesPurged, NotSupported, Unavailable]
             Health       health        Probe     [GET "/kv-store/v1/health/", HEAD "/kv-store/v1/health/"]   [BadQuery]
             ReadMembers  read_members  Unshed    [GET "/kv-store/v1/cluster/members/", HEAD "/kv-store/v1/cluster/members/"] [BadQuery, NotSupported]

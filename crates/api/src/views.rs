@@ -1,6 +1,7 @@
 //! The views, a file each: parse, one service call, serialize. Beside each stands its description for the OpenAPI document, with examples.
 
 mod access;
+mod archive;
 mod backup;
 mod batch;
 mod changes;
@@ -25,8 +26,9 @@ mod tokens;
 use axum::extract::Request;
 
 pub(crate) use self::{
-    access::*, backup::*, batch::*, changes::*, delete_range::*, delete_value::*, health::*, index::*, links::*, members::*, metrics::*,
-    pages::*, patch_value::*, probes::*, put_value::*, read_many::*, read_range::*, read_value::*, restore::*, schema::*, tokens::*,
+    access::*, archive::*, backup::*, batch::*, changes::*, delete_range::*, delete_value::*, health::*, index::*, links::*, members::*,
+    metrics::*, pages::*, patch_value::*, probes::*, put_value::*, read_many::*, read_range::*, read_value::*, restore::*, schema::*,
+    tokens::*,
 };
 use crate::{
     operation::{Operation, with_operations},

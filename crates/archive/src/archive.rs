@@ -20,10 +20,11 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     error::ArchiveError,
-    limits::{DOWNLOADS_IN_FLIGHT, PART_BYTES, READ_RETRY_MAX, READ_RETRY_WAIT},
+    limits::{DOWNLOADS_IN_FLIGHT, LOG_TAIL_OBJECTS_MAX, PART_BYTES, READ_RETRY_MAX, READ_RETRY_WAIT},
     log_object,
-    object::{FOLDERS, Object, Parsed, is_store},
-    snapshot_list::{FILES, ListedFile, SnapshotList, is_hash},
+    merge::push_merging,
+    object::{FOLDERS, LOG, Object, Parsed, is_store, log_offset},
+    snapshot_list::{CLAIM_SUFFIX, FILES, ListedFile, SnapshotList, is_hash},
 };
 
 /// The marker object of an archive. Its absence after the first start means an unmounted or emptied place.
@@ -38,11 +39,16 @@ pub struct Archive {
     /// Whether a read that failed so is repeated.
     is_transient: fn(&object_store::Error) -> bool,
     has_answered: Arc<AtomicBool>,
+    is_directory: bool,
 }
 
-/// The files in a place, by their BLAKE3.
+/// The contents of `files/`.
 #[derive(Debug, Default)]
-pub(crate) struct StoredFiles(pub(crate) HashMap<String, StoredFile>);
+pub(crate) struct StoredFiles {
+    pub(crate) by_hash: HashMap<String, StoredFile>,
+    /// The path of each claim, and when it was written.
+    pub(crate) claims: Vec<(String, Timestamp)>,
+}
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StoredFile {
@@ -50,10 +56,16 @@ pub(crate) struct StoredFile {
     pub(crate) written: Timestamp,
 }
 
+/// The top level of an archive location.
+pub(crate) struct TopLevel {
+    pub(crate) has_label: bool,
+    pub(crate) stores: Vec<String>,
+}
+
 impl StoredFiles {
     /// Whether a file is there with its length.
     pub(crate) fn verify(&self, file: &ListedFile) -> Result<(), ArchiveError> {
-        match self.0.get(&file.blake3).map(|stored| stored.bytes) {
+        match self.by_hash.get(&file.blake3).map(|stored| stored.bytes) {
             None => Err(ArchiveError::Missing(file.label())),
             Some(bytes) if bytes != file.bytes => {
                 Err(ArchiveError::damaged(&file.label(), &format!("it has {bytes} of {} bytes", file.bytes)))
@@ -76,7 +88,17 @@ impl Archive {
     /// `place` is how messages name it, and how a start knows it again.
     #[must_use]
     pub fn new(objects: Arc<dyn ObjectStore>, place: &str) -> Self {
-        Self { objects, place: place.into(), is_transient: |_| false, has_answered: Arc::default() }
+        Self { objects, place: place.into(), is_transient: |_| false, has_answered: Arc::default(), is_directory: false }
+    }
+
+    /// Marks the location as a directory. An empty directory may be a mount point without its disk, so it is not treated as emptied.
+    #[must_use]
+    pub fn in_directory(self) -> Self {
+        Self { is_directory: true, ..self }
+    }
+
+    pub(crate) const fn is_directory(&self) -> bool {
+        self.is_directory
     }
 
     /// The same for a restore or a check, which takes long: once the storage has answered, a read that fails so is repeated for a while.
@@ -91,9 +113,9 @@ impl Archive {
         source.place().as_deref() != Some(self.place())
     }
 
-    pub(crate) async fn has_label(&self) -> Result<bool, ArchiveError> {
+    pub(crate) async fn exists(&self, path: &str) -> Result<bool, ArchiveError> {
         count("get");
-        match self.objects.get(&LABEL.into()).await {
+        match self.objects.head(&path.into()).await {
             Err(object_store::Error::NotFound { .. }) => Ok(false),
             found => Ok(found.map(|_| true)?),
         }
@@ -107,23 +129,50 @@ impl Archive {
 
     /// All objects but files. Folders that are no store's are not looked into.
     pub(crate) async fn list(&self) -> Result<Vec<Object>, ArchiveError> {
-        self.read("list", || self.list_once()).await
+        self.read("list", || self.list_once(Vec::push)).await
+    }
+
+    /// Like [`list`](Self::list), but merges consecutive log objects so that a large archive needs little memory.
+    pub(crate) async fn list_merged(&self) -> Result<Vec<Object>, ArchiveError> {
+        self.read("list", || self.list_once(push_merging)).await
+    }
+
+    /// Lists the first page of a store's log objects that begin at this record or later.
+    pub(crate) async fn list_log_from(&self, store: &Arc<str>, first_record: u64) -> Result<Vec<Object>, ArchiveError> {
+        count("list");
+        let (folder, offset) = (Path::from(&**store), log_offset(store, first_record).into());
+        let listing = self.objects.list_with_offset(Some(&format!("{store}/{LOG}").into()), &offset).take(LOG_TAIL_OBJECTS_MAX);
+        listing.err_into().try_filter_map(|meta| std::future::ready(parse(store, &folder, &meta))).try_collect().await
+    }
+
+    pub(crate) async fn list_top_level(&self) -> Result<TopLevel, ArchiveError> {
+        count("list");
+        let listing = self.objects.list_with_delimiter(None).await?;
+        Ok(TopLevel {
+            has_label: listing.objects.iter().any(|object| object.location.as_ref() == LABEL),
+            stores: listing.common_prefixes.iter().map(ToString::to_string).filter(|folder| is_store(folder)).collect(),
+        })
+    }
+
+    /// Whether `files/` contains an object that is named like one of an archive's files.
+    pub(crate) async fn has_files(&self) -> Result<bool, ArchiveError> {
+        count("list");
+        let folder = Path::from(FILES);
+        Ok(self.objects.list(Some(&folder)).try_any(|meta| std::future::ready(is_hash(below(&folder, &meta)))).await?)
     }
 
     pub(crate) async fn list_files(&self) -> Result<StoredFiles, ArchiveError> {
         self.read("list", || self.list_files_once()).await
     }
 
-    async fn list_once(&self) -> Result<Vec<Object>, ArchiveError> {
+    async fn list_once(&self, push: fn(&mut Vec<Object>, Object)) -> Result<Vec<Object>, ArchiveError> {
         let mut objects = Vec::new();
         for folder in self.objects.list_with_delimiter(None).await?.common_prefixes.iter().filter(|folder| is_store(folder.as_ref())) {
             count("list");
             let (store, mut listing) = (Arc::from(folder.as_ref()), self.objects.list(Some(folder)));
             while let Some(meta) = listing.try_next().await? {
-                match Object::parse(&store, below(folder, &meta)) {
-                    Parsed::Object(object) => objects.push(Object { written: written(&meta), bytes: meta.size, ..object }),
-                    Parsed::Unknown => return Err(ArchiveError::Newer(meta.location.to_string())),
-                    Parsed::Foreign => {}
+                if let Some(object) = parse(&store, folder, &meta)? {
+                    push(&mut objects, object);
                 }
             }
         }
@@ -134,8 +183,11 @@ impl Archive {
         let (folder, mut files) = (Path::from(FILES), StoredFiles::default());
         let mut listing = self.objects.list(Some(&folder));
         while let Some(meta) = listing.try_next().await? {
-            if is_hash(below(&folder, &meta)) {
-                files.0.insert(below(&folder, &meta).to_owned(), StoredFile { bytes: meta.size, written: written(&meta) });
+            let name = below(&folder, &meta);
+            if is_hash(name) {
+                files.by_hash.insert(name.to_owned(), StoredFile { bytes: meta.size, written: written(&meta) });
+            } else if name.strip_suffix(CLAIM_SUFFIX).is_some_and(is_hash) {
+                files.claims.push((meta.location.to_string(), written(&meta)));
             }
         }
         Ok(files)
@@ -168,12 +220,27 @@ impl Archive {
         Ok(())
     }
 
+    /// Deletes objects in their order. A merged object is first expanded to the stored objects that it represents.
+    pub(crate) async fn delete_objects(&self, objects: &[&Object]) -> Result<(), ArchiveError> {
+        let mut paths = Vec::new();
+        for object in objects {
+            if object.count == 1 {
+                paths.push(object.to_string());
+                continue;
+            }
+            let listed = self.list_log_from(&object.store, object.first()).await?;
+            paths.extend(listed.iter().filter(|part| object.has(part.last)).map(Object::to_string));
+            self.delete(std::mem::take(&mut paths)).await?;
+        }
+        self.delete(paths).await
+    }
+
     pub(crate) async fn read_log(&self, object: &Object) -> Result<Vec<LogRecord>, ArchiveError> {
-        log_object::decode(object, &self.get(object).await?)
+        log_object::decode(object, &self.get(&object.to_string()).await?)
     }
 
     pub(crate) async fn read_list(&self, object: &Object) -> Result<SnapshotList, ArchiveError> {
-        SnapshotList::decode(object, &self.get(object).await?)
+        SnapshotList::decode(object, &self.get(&object.to_string()).await?)
     }
 
     /// The records of these objects, in their order; several are downloaded at one time.
@@ -199,8 +266,8 @@ impl Archive {
         }))
     }
 
-    async fn get(&self, object: &Object) -> Result<Bytes, ArchiveError> {
-        let path = object.to_string().into();
+    pub(crate) async fn get(&self, path: &str) -> Result<Bytes, ArchiveError> {
+        let path = path.into();
         self.read("get", || self.objects.get(&path).and_then(GetResult::bytes).map_err(|error| missing(error, path.to_string()))).await
     }
 
@@ -243,6 +310,15 @@ fn in_order<T: Send + 'static>(
 ) -> impl Stream<Item = Result<T, ArchiveError>> {
     let tasks = stream::iter(downloads.map(|download| AbortOnDropHandle::new(tokio::spawn(download))));
     tasks.buffered(DOWNLOADS_IN_FLIGHT).map(|joined| joined.map_err(ArchiveError::local)?)
+}
+
+/// Parses an object in the folder of a store. Returns `None` for an object that kvstore did not write.
+fn parse(store: &Arc<str>, folder: &Path, meta: &ObjectMeta) -> Result<Option<Object>, ArchiveError> {
+    match Object::parse(store, below(folder, meta)) {
+        Parsed::Object(object) => Ok(Some(Object { written: written(meta), bytes: meta.size, ..object })),
+        Parsed::Unknown => Err(ArchiveError::Newer(meta.location.to_string())),
+        Parsed::Foreign => Ok(None),
+    }
 }
 
 fn missing(error: object_store::Error, label: String) -> ArchiveError {

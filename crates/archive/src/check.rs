@@ -20,7 +20,9 @@ use crate::{
 };
 
 /// A server takes a file for sound that has its name and its length.
-const FILE_REMEDY: &str = "Delete it and restart the server, or later snapshots name it too: a file that is still in use is uploaded again";
+const FILE_REMEDY: &str =
+    "Later snapshots would reuse the corrupt file. Delete it and restart the server, or delete it and run `kvstore archive snapshot`";
+const SNAPSHOT_REMEDY: &str = "Run `kvstore archive snapshot`, so that restores of the latest state no longer need this object";
 
 /// What was read of an archive.
 #[derive(Debug, Clone, Default)]
@@ -66,7 +68,8 @@ pub async fn check(archive: &Archive, observer: &mut dyn CheckObserver) -> Resul
     faults.retain(|fault| fault.spoils.iter().any(|path| paths.contains(path)));
     let histories_before = histories(&objects);
     let losses = losses(&histories_before).into_iter().filter(|loss| later_losses.contains(loss));
-    for what in faults.iter().map(|fault| fault.error.to_string()).chain(losses) {
+    let with_remedy = |what: String| if what.ends_with(FILE_REMEDY) { what } else { format!("{what}. {SNAPSHOT_REMEDY}") };
+    for what in faults.iter().map(|fault| fault.error.to_string()).chain(losses).map(with_remedy) {
         observer.finding(Finding { place: "the archive".into(), key: None, what });
     }
     notes(&histories_before).into_iter().for_each(|note| observer.note(note));

@@ -33,7 +33,7 @@ impl FromStr for HistoryId {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        u64::from_str_radix(text, 16).map(Self).map_err(|_| "a history is named by 16 hex digits, as `kvstore check` shows them")
+        u64::from_str_radix(text, 16).map(Self).map_err(|_| "a history is named by 16 hex digits, as `kvstore archive status` shows them")
     }
 }
 

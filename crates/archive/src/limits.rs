@@ -25,15 +25,36 @@ pub(crate) const FILE_ATTEMPTS_MAX: u32 = 5;
 pub(crate) const RESTORE_ATTEMPTS_MAX: usize = 32;
 /// More revisions than the writes of one sync take.
 pub(crate) const REVISIONS_OF_A_SYNC_MAX: i128 = 1_000_000;
-/// Log after which a snapshot is due, in bytes.
-pub(crate) const SNAPSHOT_LOG_BYTES: u64 = 32 << 30;
-/// The age at which a snapshot of a store with writes is due, at which a file without a list is deleted, and for which another writer has to
-/// be quiet.
+/// A snapshot is due once the log after the previous snapshot is this many times as large as that snapshot.
+pub(crate) const SNAPSHOT_LOG_FACTOR: u64 = 4;
+/// Less log than this replays quickly enough that it never triggers a snapshot.
+pub(crate) const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 << 20;
+/// This much log always triggers a snapshot.
+pub(crate) const SNAPSHOT_LOG_BYTES_MAX: u64 = 32 << 30;
+/// Below that maximum, the size of the log triggers at most one snapshot in this interval, because every scan reads every manifest.
+pub(crate) const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(3_600);
+/// The age at which a store with writes takes a new snapshot, and at which the files of an unfinished snapshot are deleted.
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
-/// Nothing is deleted for so long after a start: a wrong clock can still be set right.
-pub(crate) const RETENTION_DELAY: Duration = Duration::from_secs(3_600);
-/// How often retention runs while uploads fail.
-pub(crate) const RETENTION_WHILE_FAILING: Duration = Duration::from_secs(600);
+/// Retention trusts the clock only after this long, which gives the operator time to correct a wrong clock.
+pub(crate) const CLOCK_TRUST_DELAY: Duration = Duration::from_secs(3_600);
+/// The longest time between two scans of the whole archive.
+pub(crate) const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(6 * 3_600);
+/// The first wait before the next scan while uploads or deletions fail. Each further wait is twice as long.
+pub(crate) const SCAN_RETRY_WAIT_MIN: Duration = Duration::from_secs(600);
+/// A store that receives writes verifies its archive after this many upload intervals, and at least every `VERIFY_INTERVAL`.
+pub(crate) const VERIFY_EVERY_UPLOADS: u32 = 4;
+pub(crate) const VERIFY_INTERVAL: Duration = Duration::from_secs(40);
+/// How often an idle store verifies its archive.
+pub(crate) const VERIFY_INTERVAL_IDLE: Duration = Duration::from_secs(3_600);
+/// For this long after startup, even an idle store watches for writes of the server that it may have replaced.
+pub(crate) const OVERLAP_WINDOW: Duration = Duration::from_secs(600);
+/// A verification lists at most this many log objects of a store, which is one page of an S3 listing.
+pub(crate) const LOG_TAIL_OBJECTS_MAX: usize = 1_000;
+/// Health reports a lost snapshot for at least this long, so that monitoring sees the loss even if it is repaired at once.
+pub(crate) const LOSS_REPORT_MIN: Duration = Duration::from_secs(60);
+/// A server's listing keeps this many objects individually. After that, it merges consecutive log objects to save memory.
+pub(crate) const UNMERGED_OBJECTS_MAX: usize = 10_000;
+pub(crate) const OBJECTS_PER_MERGE_MAX: u32 = 256;
 /// Snapshots that are kept whatever their age.
 pub(crate) const SNAPSHOTS_KEPT_MIN: usize = 2;
 /// The first wait after a failure. Each one is twice as long as the one before.

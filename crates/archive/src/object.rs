@@ -16,7 +16,7 @@ use kvstore_types::{Revision, Timestamp};
 
 pub(crate) const FOLDERS: [&str; 3] = [GAPS, LOG, SNAPSHOTS];
 const GAPS: &str = "gaps";
-const LOG: &str = "log";
+pub(crate) const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
 const FIRST_DIGITS: usize = 20;
 
@@ -31,6 +31,8 @@ pub(crate) struct Object {
     pub(crate) written: Timestamp,
     /// Its size. No part of the name.
     pub(crate) bytes: u64,
+    /// The number of stored objects that this value represents. If it is more than one, the path does not exist (see `merge.rs`).
+    pub(crate) count: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +61,7 @@ pub(crate) enum Parsed {
 
 impl Object {
     pub(crate) fn new(store: &Arc<str>, kind: Kind, last: RecordId, position: Position) -> Self {
-        Self { store: Arc::clone(store), kind, last, position, written: Timestamp::ZERO, bytes: 0 }
+        Self { store: Arc::clone(store), kind, last, position, written: Timestamp::ZERO, bytes: 0, count: 1 }
     }
 
     /// Reads a path below the folder of a store.
@@ -156,6 +158,11 @@ fn fields(store: &Arc<str>, folder: &str, name: &str) -> Option<Object> {
         _ => return None,
     };
     Some(Object::new(store, kind, last, position))
+}
+
+/// A path that sorts directly before all log objects of a store that begin at this record or later.
+pub(crate) fn log_offset(store: &str, first_record: u64) -> String {
+    format!("{store}/{LOG}/{first_record:020}")
 }
 
 /// Whether a folder at the top of a place is that of a store: 32 hex digits, or `cluster-` and 8.

@@ -11,15 +11,17 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use kvstore_storage::{Position, RecordId, RestoreSink};
+use kvstore_storage::{RestorePoint, RestoreSink};
 use kvstore_types::Timestamp;
 
 use crate::{
     archive::{Archive, parts},
+    divergence::{Ancestry, MissingWrites},
     error::ArchiveError,
     history::{History, HistoryId, histories, minus},
     limits::{DAY, RESTORE_ATTEMPTS_MAX},
     object::{Kind, Object},
+    scan::Scan,
     selection::{Moment, Obstacle, Positions, Route, Target, Wanted, route, select},
     snapshot_list::ListedFile,
     span::{spans, time_text},
@@ -29,13 +31,10 @@ use crate::{
 #[derive(Debug)]
 pub struct Restored<S> {
     pub sink: S,
-    /// The store that wrote the last record.
-    pub store: String,
     pub history: HistoryId,
-    pub record: RecordId,
-    pub position: Position,
-    /// Whether the history has no later record.
-    pub is_end: bool,
+    pub point: RestorePoint,
+    /// Writes in other histories that the restored history does not contain.
+    pub missing: Vec<MissingWrites>,
     pub files: usize,
     /// Records after the snapshot.
     pub records: u64,
@@ -78,24 +77,13 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
         };
         let is_as_far = target.history.contains(*first_target.get_or_insert(target.record));
         let Some(route) = route(&target, &avoided).filter(|_| is_as_far) else { break };
+        let missing = missing_writes(archive, &objects, &histories, target.history).await?;
         let mut opened = sink.take().map_or_else(&mut open, Ok)?;
         match download(archive, &route, &faults, &mut opened, progress).await.map_err(|failure| *failure) {
             Ok((files, bytes)) => {
-                let Target { history, object, record, position } = target;
-                let (store, records) = (object.store.to_string(), record.number - route.snapshot.last.number);
-                let (faults, is_end) = (texts(&faults), record == history.end.last);
-                return Ok(Restored {
-                    sink: opened,
-                    store,
-                    history: history.id(),
-                    record,
-                    position,
-                    is_end,
-                    files,
-                    records,
-                    bytes,
-                    faults,
-                });
+                let (history, point) = (target.history.id(), restore_point(&target, &objects));
+                let records = target.record.number - route.snapshot.last.number;
+                return Ok(Restored { sink: opened, history, point, missing, files, records, bytes, faults: texts(&faults) });
             }
             Err((error, object)) if error.is_of_one_object() => {
                 if let Kind::Log { lowest, .. } = object.kind {
@@ -111,6 +99,32 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
     let faults = texts(&faults);
     let (place, faults) = (archive.place(), if faults.is_empty() { "its objects do not fit together".into() } else { faults.join("; ") });
     Err(ArchiveError::Incomplete(format!("{place} can't be restored: {faults}.{advice} `kvstore check {place}` finds all damage")).into())
+}
+
+fn restore_point(target: &Target<'_>, objects: &[Object]) -> RestorePoint {
+    let mut point = RestorePoint::default();
+    (point.store, point.record, point.position) = (target.object.store.to_string(), target.record, target.position);
+    point.highest_revision = objects.iter().map(|object| object.position.revision).max().unwrap_or_default();
+    point.abandoned = Some(target.history.end.last).filter(|end| *end != target.record);
+    point
+}
+
+async fn missing_writes(
+    archive: &Archive,
+    objects: &[Object],
+    histories: &[History<'_>],
+    restored: &History<'_>,
+) -> Result<Vec<MissingWrites>, ArchiveError> {
+    let mut missing = Vec::new();
+    if histories.len() > 1 {
+        let snapshots = objects.iter().filter(|object| object.is_snapshot()).cloned().collect();
+        let abandoned: Vec<_> = Scan::read(archive, snapshots).await?.abandoned().collect();
+        let ancestry = Ancestry { history: Some(restored), record: u64::MAX, abandoned: &abandoned };
+        for other in histories.iter().filter(|other| other.id() != restored.id()) {
+            missing.extend(ancestry.lacks(archive, other).await?);
+        }
+    }
+    Ok(missing)
 }
 
 fn texts(faults: &[ArchiveError]) -> Vec<String> {

@@ -26,12 +26,10 @@ pub(crate) struct Keeper<'a> {
     pub(crate) is_whole: &'a dyn Fn(&Object) -> bool,
 }
 
-/// The objects that may be deleted, in the order in which to do that: lists first, the oldest first. None while another server writes.
+/// The objects that may be deleted, in the order in which to do that: lists first, the oldest first. The caller must have verified
+/// that the archive has no writes that this server lacks, because all other histories expire with the window.
 pub(crate) fn expired<'a>(histories: &[History<'a>], keeper: &Keeper<'_>) -> Vec<&'a Object> {
     let Some(own) = histories.iter().find(|history| history.contains(keeper.record)) else { return Vec::new() };
-    if rival(histories, own).is_some() {
-        return Vec::new();
-    }
     let is_old = |written, time, age| written < minus(own.written, age) && time < minus(keeper.now, age);
     // Of each history, the record from which on it is kept.
     let mut kept_from: Vec<u64> = histories
@@ -70,11 +68,6 @@ pub(crate) fn expired<'a>(histories: &[History<'a>], keeper: &Keeper<'_>) -> Vec
     let mut expired: Vec<_> = histories.iter().flat_map(History::objects).filter(|object| seen.insert(ptr::from_ref(*object))).collect();
     expired.sort_by_key(|object| (!object.is_snapshot(), object.last.number));
     expired
-}
-
-/// A history that another server writes beside this one.
-pub(crate) fn rival<'h, 'a>(histories: &'h [History<'a>], own: &History<'a>) -> Option<&'h History<'a>> {
-    histories.iter().find(|other| other.id() != own.id() && own.is_beside(other))
 }
 
 fn is_needed(history: &History<'_>, object: &Object, from: u64) -> bool {

@@ -1,5 +1,8 @@
 //! The list of a snapshot: JSON that names each file of the tables with its length and its BLAKE3, and the checksum (`seal.rs`).
 
+use std::time::Duration;
+
+use kvstore_storage::RecordId;
 use kvstore_types::backup::is_plain;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +16,8 @@ use crate::{
 const FORMAT: u32 = 1;
 /// The folder of files in a place.
 pub(crate) const FILES: &str = "files";
+/// The end of the name of a claim in that folder (see `claim.rs`).
+pub(crate) const CLAIM_SUFFIX: &str = ".claim";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotList {
@@ -21,6 +26,12 @@ pub(crate) struct SnapshotList {
     kvstore: String,
     /// The stores that this one was made from.
     pub(crate) origins: Vec<String>,
+    /// The ends of the histories that point-in-time restores deliberately left behind, each as a record number and a run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    abandoned: Vec<(u64, u64)>,
+    /// The retention period of the server, which a restored server adopts unless it is given another one.
+    #[serde(default)]
+    keep_seconds: Option<u64>,
     pub(crate) files: Vec<ListedFile>,
 }
 
@@ -49,8 +60,22 @@ pub(crate) fn is_hash(name: &str) -> bool {
 }
 
 impl SnapshotList {
-    pub(crate) fn new(origins: Vec<String>, files: Vec<ListedFile>) -> Self {
-        Self { format: FORMAT, kvstore: env!("CARGO_PKG_VERSION").into(), origins, files }
+    pub(crate) fn new(origins: Vec<String>, abandoned: &[RecordId], keep: Duration, files: Vec<ListedFile>) -> Self {
+        let abandoned = abandoned.iter().map(|end| (end.number, end.run)).collect();
+        Self { format: FORMAT, kvstore: env!("CARGO_PKG_VERSION").into(), origins, abandoned, keep_seconds: Some(keep.as_secs()), files }
+    }
+
+    pub(crate) fn abandoned(&self) -> impl Iterator<Item = RecordId> {
+        self.abandoned.iter().map(|&(number, run)| RecordId { number, run })
+    }
+
+    pub(crate) fn keep(&self) -> Option<Duration> {
+        self.keep_seconds.map(Duration::from_secs)
+    }
+
+    /// The total size of the snapshot's files.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).sum()
     }
 
     pub(crate) fn encode(&self, object: &Object) -> Vec<u8> {
@@ -84,7 +109,9 @@ mod tests {
     #[test]
     fn a_newer_list_and_a_name_that_leaves_the_directory_are_refused() {
         let object = Object::new(&"s".into(), Kind::Snapshot { taken: Default::default() }, Default::default(), Default::default());
-        let list = |name: &str| SnapshotList::new(Vec::new(), vec![ListedFile { name: name.into(), bytes: 1, blake3: "0".repeat(64) }]);
+        let list = |name: &str| {
+            SnapshotList::new(Vec::new(), &[], Duration::ZERO, vec![ListedFile { name: name.into(), bytes: 1, blake3: "0".repeat(64) }])
+        };
         assert_eq!(SnapshotList::decode(&object, &list("1.sst").encode(&object)).unwrap(), list("1.sst"));
         assert!(matches!(SnapshotList::decode(&object, &list("../1.sst").encode(&object)), Err(ArchiveError::Damaged { .. })));
         assert!(matches!(SnapshotList::decode(&object, &seal(&object, br#"{"format": 2}"#.into())), Err(ArchiveError::Newer(_))));

@@ -116,6 +116,10 @@ impl Address {
         format!("{}/kv-store/v1/backup/{rate}", self.0)
     }
 
+    pub(crate) fn archive_snapshot(&self) -> String {
+        format!("{}/kv-store/v1/archive/snapshot/", self.0)
+    }
+
     pub(crate) fn restore(&self) -> String {
         format!("{}/kv-store/v1/restore/", self.0)
     }

@@ -6,6 +6,7 @@
 #![warn(missing_docs)]
 
 mod address;
+mod archive;
 mod backup;
 mod batch;
 mod changes;

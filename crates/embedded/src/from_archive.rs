@@ -1,98 +1,147 @@
-//! `ArchiveRestore`: a data directory made from an archive: the tables of a snapshot, and the records after it as a log of its own.
+//! Builds a data directory from an archive: the files of a snapshot, followed by the log records after that snapshot.
 //!
-//! It must not know where they come from.
+//! Records are applied directly to the storage engine in bounded batches and are never written to a log. A restore therefore needs about
+//! as much disk space as the data, regardless of how much log it replays. This module must not know where the archive is stored.
 
 use std::{
     io,
-    marker::PhantomData,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
-use bytes::Bytes;
-use kvstore_storage::{BackupError, LogRecord, OpenError, Position, RestoreSink, permissions::give_to_owner};
+use kvstore_storage::{BackupError, EngineError, LogRecord, OpenError, RestorePoint, RestoreSink, permissions::give_to_owner};
+use kvstore_types::Revision;
 
 use crate::{
     config::{ChangesKept, EmbeddedConfig},
-    data_dir::{RestoreTarget, identity::Lineage},
-    durable::{DurableEngine, database::LOG, read_only},
-    engine::Engine as _,
-    log::{
-        commit_record::CommitRecord,
-        wal::{RebuiltLog, RecordId, mark::AppliedPosition},
+    data_dir::{RestoreTarget, Restored, Tokens, identity::Lineage, open_errors::start_error},
+    durable::{
+        DurableEngine,
+        database::{decode_tip, stored_tip},
+        read_only,
     },
-    tables::Tables,
+    engine::Engine as _,
+    limits::{FLUSHES_MAX, RESTORED_REVISIONS_RANDOM_MAX},
+    log::{
+        commit_record::{After, CommitRecord},
+        wal::mark::AppliedPosition,
+    },
+    tables::{
+        Table, Tables,
+        layout::{POSITION, Tip},
+    },
+    write_back::{entry_cache::KeyState, write_set::WriteSet},
 };
 
-/// A data directory in the making. Unless it is finished, what was put there is removed with it.
+/// Records are collected in memory up to this size before they are written to the storage engine.
+const BATCH_BYTES: usize = 16 << 20;
+
+/// A data directory that is being restored. Dropping it before [`finish`](Self::finish) removes everything that was written.
 pub struct ArchiveRestore<T> {
-    /// With the heads of the last record that has any. Before the target: it is closed before its files go.
-    log: Option<(RebuiltLog, Bytes)>,
+    /// Declared before the target, so that the storage engine is closed before its files are removed.
+    replay: Option<Replay<T>>,
     target: RestoreTarget,
     root: PathBuf,
-    tables: PhantomData<fn() -> T>,
 }
 
 impl<T: Tables> ArchiveRestore<T> {
     pub(crate) fn new(root: &Path) -> Result<Self, OpenError> {
-        Ok(Self { log: None, target: RestoreTarget::begin::<T>(root)?, root: root.to_owned(), tables: PhantomData })
+        Ok(Self { replay: None, target: RestoreTarget::begin::<T>(root)?, root: root.to_owned() })
     }
 
-    /// Makes it a store of its own that goes on from this record of the store `origin`, and opens it once: the log is replayed, and refused
-    /// where it ends earlier. Gives the new identity. Blocks.
+    /// Gives the directory a new identity and opens the store once, which fails if the data ends before `point`. Blocks.
     ///
     /// # Errors
-    /// It can't be written, or opened.
-    pub fn finish(self, origin: &str, last: RecordId, position: Position) -> Result<String, BackupError> {
-        let Self { log, target, root, .. } = self;
+    /// The directory cannot be written or opened.
+    pub fn finish(self, point: &RestorePoint, tokens: Tokens) -> Result<Restored, BackupError> {
+        let Self { replay, target, root } = self;
         let unwritable = |source| BackupError::Write { path: root.clone(), source };
-        log.map_or(Ok(()), |(mut log, _)| log.sync()).map_err(unwritable)?;
-        let lineage = Lineage { origins: Vec::new(), continued: Some(last) };
-        let identity = target.finish(origin, AppliedPosition { record: last.number, position }, &lineage).map_err(unwritable)?;
-        let replayed = replay::<T>(&root);
+        replay.map_or(Ok(()), Replay::finish).map_err(start_error)?;
+        let access_document = read_only::access_document::<T>(&target.database())?;
+        // The archive knows nothing of an earlier restore that was served without it. The random offset keeps the two stores apart.
+        let offset = getrandom::u64().map_err(|error| unwritable(io::Error::other(error)))? % RESTORED_REVISIONS_RANDOM_MAX;
+        let lineage = Lineage {
+            continued: Some(point.record),
+            abandoned: point.abandoned,
+            revision_floor: Some(Revision(point.highest_revision.0.saturating_add(offset))),
+            tokens,
+            ..Lineage::default()
+        };
+        let end = AppliedPosition { record: point.record.number, position: point.position };
+        let identity = target.finish(&point.store, end, &lineage).map_err(unwritable)?;
+        let opened = open_once::<T>(&root);
         give_to_owner(&root).map_err(|error| OpenError::Unusable { path: root.clone(), reason: error.to_string() })?;
-        Ok(replayed.map(|()| identity)?)
+        Ok(opened.map(|()| Restored { identity, position: point.position, access_document })?)
     }
-}
-
-fn replay<T: Tables>(root: &Path) -> Result<(), OpenError> {
-    let config = EmbeddedConfig { changes_kept: ChangesKept { bytes: 0, age: Duration::ZERO }, ..EmbeddedConfig::new(root) };
-    let engine = DurableEngine::<T>::open(&config)?;
-    engine.flush().map_err(|error| OpenError::Other(error.to_string()))?;
-    engine.database.load().purge_log(0);
-    Ok(())
 }
 
 impl<T: Tables> RestoreSink for ArchiveRestore<T> {
     fn begin(&mut self) -> io::Result<PathBuf> {
-        self.log = None;
+        self.replay = None;
         self.target.empty_database()?;
         Ok(self.target.database())
     }
 
     fn append(&mut self, record: &LogRecord) -> io::Result<()> {
-        let (log, last_heads) = match &mut self.log {
-            Some(begun) => begun,
+        let replay = match &mut self.replay {
+            Some(replay) => replay,
             None => {
-                let database = self.target.database();
-                let tip = read_only::tip::<T>(&database).map_err(io::Error::other)?;
-                let log = RebuiltLog::begin(&database.join(LOG), self.target.identity(), tip.record)?;
-                self.log.insert((log, unchanged(tip.position, tip.request_bytes)))
+                let tables = T::open(&self.target.database(), &self.target.directory(), &EmbeddedConfig::new(&self.root), None);
+                let tables = tables.map_err(io::Error::other)?;
+                let tip = stored_tip(&tables).map_err(io::Error::other)?;
+                self.replay.insert(Replay { tables, tip, batch: WriteSet::default() })
             }
         };
-        *last_heads = if record.heads.is_empty() {
-            let before = CommitRecord::decode_heads(last_heads).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            unchanged(before.position, before.request_bytes)
-        } else {
-            record.heads.clone()
-        };
-        log.append(record.id, last_heads, &record.values)
+        if record.id.number != replay.tip.record.number + 1 {
+            return Err(io::Error::other(format!("record {} follows record {}", record.id.number, replay.tip.record.number)));
+        }
+        replay.apply(record).map_err(io::Error::other)
     }
 }
 
-/// The heads of a record that changes nothing.
-fn unchanged(position: Position, request_bytes: u64) -> Bytes {
-    let mut heads = Vec::new();
-    CommitRecord { position, request_bytes, ..CommitRecord::default() }.encode_heads(&mut heads);
-    heads.into()
+/// The open storage engine, with the records that it has not received yet.
+struct Replay<T> {
+    tables: T,
+    tip: Tip,
+    batch: WriteSet,
+}
+
+impl<T: Tables> Replay<T> {
+    fn apply(&mut self, LogRecord { id, heads, values, .. }: &LogRecord) -> Result<(), EngineError> {
+        let record = if heads.is_empty() {
+            CommitRecord { position: self.tip.position, request_bytes: self.tip.request_bytes, ..CommitRecord::default() }
+        } else {
+            CommitRecord::decode(heads, values.clone())?
+        };
+        self.tip = Tip { position: record.position, record: *id, request_bytes: record.request_bytes };
+        self.batch.add_record(&record, self.tip);
+        for change in &record.keys {
+            let entry = if let After::Put(header, value) = &change.after { Some((*header, value.clone())) } else { None };
+            self.batch.add_key(change, Arc::new(KeyState::uncached(entry)));
+        }
+        if self.batch.bytes() >= BATCH_BYTES { self.write_batch() } else { Ok(()) }
+    }
+
+    fn write_batch(&mut self) -> Result<(), EngineError> {
+        self.tables.wait_for_room();
+        self.tables.write(&std::mem::take(&mut self.batch))
+    }
+
+    /// Makes all records durable. A flush can miss the last write if another flush was already running, so the result is checked.
+    fn finish(mut self) -> Result<(), EngineError> {
+        self.write_batch()?;
+        for _ in 0..FLUSHES_MAX {
+            self.tables.flush(true)?;
+            if decode_tip(self.tables.get_flushed(Table::Meta, POSITION)?.as_deref())?.record == self.tip.record {
+                return Ok(());
+            }
+        }
+        Err(EngineError::Write("the restored records could not be flushed to disk".into()))
+    }
+}
+
+fn open_once<T: Tables>(root: &Path) -> Result<(), OpenError> {
+    let config = EmbeddedConfig { changes_kept: ChangesKept { bytes: 0, age: Duration::ZERO }, ..EmbeddedConfig::new(root) };
+    DurableEngine::<T>::open(&config)?.flush().map_err(|error| OpenError::Other(error.to_string()))
 }

@@ -39,7 +39,7 @@ mod writer;
 
 pub use cluster::{Accept, BoxStream, Connect, ListenerProblem, Membership, Stream};
 pub use config::{ChangesKept, EmbeddedConfig};
-pub use data_dir::data_directory::DataDirectory;
+pub use data_dir::{Restored, Tokens, data_directory::DataDirectory};
 pub use engine::{
     Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts, RoleOfNode, WriteAvailability,
 };
@@ -49,9 +49,9 @@ pub use log::change_feed::ChangeFeed;
 #[cfg(feature = "mutants")]
 pub use mutant::mutate;
 pub use open::{
-    DATA_FORMAT, Restored, archive_names, archive_place, begin_cluster, begin_restore, check_database, check_embedded, holds_store,
-    identify, last_write, open_cluster, open_embedded, open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_within,
-    read_position, recover_cluster, restore_embedded, trims_at_once,
+    DATA_FORMAT, archive_names, archive_place, begin_cluster, begin_restore, check_database, check_embedded, holds_store, identify,
+    last_record, last_write, open_cluster, open_embedded, open_embedded_on, open_engine, open_memory, open_memory_engine,
+    open_memory_within, read_position, recover_cluster, restore_embedded, trims_at_once,
 };
 pub use tables::{ReadMode, Span, Table, Tables};
 pub use write_back::write_set::WriteSet;

@@ -23,6 +23,10 @@ pub(crate) const RECLAIM_ITEMS_PER_WRITTEN: usize = 2;
 /// Revisions that a store leaves out when it is first opened after a restore: more than the original gives in half a year of
 /// 50,000 batches a second.
 pub(crate) const RESTORED_REVISIONS_SKIPPED: u64 = 1_000_000_000_000;
+/// A restore from an archive also skips a random number of revisions below this limit.
+pub(crate) const RESTORED_REVISIONS_RANDOM_MAX: u64 = 100_000_000_000;
+/// The number of flushes after which a checkpoint or a restore fails if the last write is still not durable in the storage engine.
+pub(crate) const FLUSHES_MAX: u32 = 10;
 /// Revisions that a store leaves out when the end of its log could not be read: more than a segment of the log has room for.
 pub(crate) const CUT_REVISIONS_SKIPPED: u64 = 1_000_000;
 /// Entries that one look-up in memory, on an async worker, may take; more are read by a thread of their own.

@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use kvstore_storage::{BackupDir, BackupError, Budget, Clock, EngineError, OpenError, Position, Store};
-use kvstore_types::{FeedCursor, Timestamp};
+use kvstore_types::{FeedCursor, Revision, Timestamp};
 
 use crate::{
     cluster::{
@@ -12,8 +12,8 @@ use crate::{
     },
     config::EmbeddedConfig,
     data_dir::{
-        self,
-        identity::{Lineage, check_identity, cluster_name},
+        self, Restored, Tokens,
+        identity::{Lineage, Owner, check_identity, cluster_name},
     },
     durable::{DurableEngine, LogOf, read_only},
     engine::Engine,
@@ -203,15 +203,6 @@ pub fn open_engine(config: &EmbeddedConfig) -> Result<Arc<dyn Engine>, OpenError
     Ok(Arc::new(RocksEngine::open(config)?))
 }
 
-/// What a restore made.
-#[derive(Debug)]
-pub struct Restored {
-    /// The identity of the new store: it is not the one that the backup was taken from.
-    pub identity: String,
-    /// The position of its contents.
-    pub position: Position,
-}
-
 /// The position of a database that lies in this directory, such as a checkpoint's. It is opened to find out, for reading alone:
 /// nothing in the directory changes. Blocks.
 ///
@@ -225,7 +216,12 @@ pub fn read_position(database: &Path) -> Result<Position, OpenError> {
 ///
 /// # Errors
 /// The backup is damaged, the directory holds data or is in use, or it can't be written. What was made is removed then.
-pub fn restore_embedded(backup: &BackupDir, data_dir: &Path, progress: &mut dyn FnMut(u64)) -> Result<Restored, BackupError> {
+pub fn restore_embedded(
+    backup: &BackupDir,
+    data_dir: &Path,
+    tokens: Tokens,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Restored, BackupError> {
     let target = data_dir::RestoreTarget::begin::<RocksTables>(data_dir)?;
     let reached = read_only::reached::<RocksTables>(&backup.files()).map_err(damaged_backup)?;
     let position = reached.position;
@@ -234,10 +230,11 @@ pub fn restore_embedded(backup: &BackupDir, data_dir: &Path, progress: &mut dyn 
         return Err(BackupError::Damaged(format!("it ends at revision {found}, and was written with {promised}")));
     }
     backup.copy_to(&target.database(), progress)?;
+    let access_document = read_only::access_document::<RocksTables>(&target.database())?;
     let identity = target
-        .finish(&backup.manifest().identity, reached, &Lineage::default())
+        .finish(&backup.manifest().identity, reached, &Lineage { tokens, ..Lineage::default() })
         .map_err(|source| BackupError::Write { path: data_dir.to_owned(), source })?;
-    Ok(Restored { identity, position })
+    Ok(Restored { identity, position, access_document })
 }
 
 /// Begins to make a data directory from an archive. Blocks.
@@ -259,6 +256,14 @@ pub fn holds_store(data_dir: &Path) -> bool {
 pub fn archive_names(data_dir: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(data_dir.join("IDENTITY")).unwrap_or_default();
     check_identity(data_dir, &text, None).into_iter().chain(Lineage::parse(&text).origins).collect()
+}
+
+/// The last record of a stopped single node, and the revision after that record. Returns `None` for a cluster node, for a directory that
+/// is in use, and for one that cannot be read. Blocks.
+#[must_use]
+pub fn last_record(data_dir: &Path) -> Option<(RecordId, Revision)> {
+    check_identity(data_dir, &std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?, Some(Owner::Node)).ok()?;
+    read_only::last_record::<RocksTables>(data_dir)
 }
 
 /// The place in which the store of a data directory is archived. Blocks.

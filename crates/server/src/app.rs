@@ -126,7 +126,7 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
         Limits { value_bytes_max: settings.max_value_bytes, body_bytes_max: settings.max_body_bytes, listeners_max, ..Limits::default() };
     let mut service = Service::new(Arc::clone(&store), budget, limits).beside(nodes::watch(settings.other_nodes()?));
     if let Some(archiver) = &archiver {
-        service = service.with_archive(archiver.health());
+        service = service.with_archive(archiver.control());
     }
     if let Some(token) = &settings.token {
         service.known_tokens().set_own(token);
@@ -181,8 +181,12 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
             }
             // After the last write.
             let closed = close(&*store).await;
-            finish(&mut archiver, drain).await;
+            let is_archived = finish(&mut archiver, drain).await;
             closed?;
+            if !is_archived {
+                let reason = "the server stopped before its last writes were archived; keep the data directory and start it again with --archive";
+                return Err(Fatal::new(Exit::Unarchived, reason).into());
+            }
             tracing::info!("stopped");
             Ok(Ended::Exit(Exit::Ok))
         }
@@ -241,11 +245,10 @@ async fn end(backing_up: &mut Option<JoinHandle<()>>) {
     }
 }
 
-/// Gives the archive time for the rest of the log.
-async fn finish(archiver: &mut Option<Archiver>, within: Duration) {
-    if let Some(archiver) = archiver.take() {
-        archiver.stop(within).await;
-    }
+/// Gives the archiver time to upload the rest of the log. Returns `false` if writes remain unarchived.
+async fn finish(archiver: &mut Option<Archiver>, within: Duration) -> bool {
+    let Some(archiver) = archiver.take() else { return true };
+    archiver.stop(within).await
 }
 
 /// Lets go of a store once nobody else holds it: only then is its directory free.

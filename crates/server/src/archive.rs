@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use kvstore_archive::{Archive, ArchiveError, Archiver, ArchiverOptions};
+use kvstore_archive::{Archive, ArchiveError, Archiver, ArchiverOptions, Span, time_text};
 use kvstore_objects::{Fault, Place};
 use kvstore_storage::{BackupDir, Budget, Store, SystemClock, lies_within};
 
@@ -17,12 +17,21 @@ pub(crate) fn to_read(place: &Place) -> Result<Archive, Fatal> {
     Ok(open(place)?.retrying(|error| kvstore_objects::fault(error) == Fault::Unreachable))
 }
 
+/// A restorable range as it appears in JSON output.
+pub(crate) fn span_json(span: &Span) -> serde_json::Value {
+    serde_json::json!({
+        "history": span.history.to_string(), "from": time_text(span.from.stamp), "to": time_text(span.to.stamp),
+        "from_revision": span.from.revision.0, "to_revision": span.to.revision.0,
+    })
+}
+
 fn open(place: &Place) -> Result<Archive, Fatal> {
     // A relative directory is another one for a server that is started elsewhere.
     let absolute = place.directory().and_then(|dir| std::path::absolute(dir).ok()).map(|dir| Place::from(&*dir));
     let place = absolute.as_ref().unwrap_or(place);
     let objects = kvstore_objects::open(place, &object_access()).map_err(|error| Fatal::new(Exit::Error, error.to_string()))?;
-    Ok(Archive::new(objects, &place.to_string()))
+    let archive = Archive::new(objects, &place.to_string());
+    Ok(if absolute.is_some() { archive.in_directory() } else { archive })
 }
 
 /// The archive of the settings, if there is one. Sends no request.

@@ -58,6 +58,7 @@ impl Facts {
             Exit::Killed => Self::own("cut-short"),
             Exit::Unreachable => Self::own("unreachable"),
             Exit::Condition => Self::own("precondition-failed"),
+            Exit::Unarchived => Self::own("unarchived"),
             Exit::Ok | Exit::Error => Self::own("error"),
         }
     }

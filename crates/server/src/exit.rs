@@ -22,13 +22,15 @@ pub(crate) enum Exit {
     Unreachable = 7,
     /// The condition of a write did not hold.
     Condition = 8,
+    /// `serve`: the server stopped in order, but its last writes exist only in the data directory and not in the archive.
+    Unarchived = 9,
     /// A signal cut it short; of `serve`: the second one.
     Killed = 130,
 }
 
 pub(crate) const HELP: &str = "Exit codes: 0 done; 1 there is no such key, the node is unhealthy, or there is a problem; 2 wrong usage, or the \
 server refused; 3 a directory can't be used; 4 the data is damaged; 5 a write or sync failed; 6 the address can't be listened on; 7 the server \
-can't be reached; 8 a condition did not hold; 130 a signal cut it short. Each command's --help has its own.";
+can't be reached; 8 a condition did not hold; 9 the last writes were not archived; 130 a signal cut it short. Each command's --help has its own.";
 
 /// The list for the help of `get` and `list`.
 pub(crate) const READ_HELP: &str =
@@ -65,7 +67,7 @@ holds something, is full, or is not a backup that this version reads; 4 the back
 
 pub(crate) const SERVE_HELP: &str = "Exit codes: 0 stopped by a signal; 2 wrong usage or settings; 3 the data directory can't be used; \
 4 the data is damaged; 5 a write or sync failed while running; 6 the address can't be listened on; 7 the archive's storage \
-can't be reached at the first start with it; 130 a second signal cut the shutdown short.\n\
+can't be reached at the first start with it; 9 it stopped before its last writes were archived; 130 a second signal cut the shutdown short.\n\
 Settings: flags go before the environment, the environment before the file, the file before the defaults.";
 
 /// Ends the process at once. Static destructors do not run: threads of RocksDB may still use what they destroy, and abort.

@@ -213,7 +213,7 @@ pub(crate) struct Settings {
     #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "TIME", value_parser = parse_seconds)]
     archive_every: Option<u64>,
 
-    /// How far back any second can be restored from it [default: 7d]
+    /// How far back you can restore from the archive [default: the value recorded in the archive, or 7d]
     #[arg(long, env = "KVSTORE_ARCHIVE_KEEP", value_name = "TIME", value_parser = parse_seconds)]
     archive_keep: Option<u64>,
 

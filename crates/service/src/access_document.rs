@@ -76,6 +76,12 @@ pub struct NewToken {
     pub requests_per_second: Option<NonZeroU32>,
 }
 
+/// Counts the tokens in a stored access document. Returns `None` if this version cannot read the document.
+#[must_use]
+pub fn count_tokens(document: &[u8]) -> Option<usize> {
+    AccessDocument::parse(document).ok().map(|document| document.tokens.len())
+}
+
 /// The document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AccessDocument {

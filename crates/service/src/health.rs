@@ -46,7 +46,7 @@ impl Service {
             probe: probe.ok().and_then(Result::ok),
             others: self.others.clone(),
             backup: self.backup_record.health(),
-            archive: (self.archive)(),
+            archive: self.archive.as_ref().and_then(|archive| archive.health()),
         }
     }
 }

@@ -3,6 +3,7 @@
 
 mod access;
 mod access_document;
+mod archive;
 mod backup;
 mod backup_record;
 mod backup_turns;
@@ -39,7 +40,7 @@ mod transact;
 mod uploads;
 
 pub use access::Caller;
-pub use access_document::{NewToken, TokenRecord};
+pub use access_document::{NewToken, TokenRecord, count_tokens};
 pub use backup::BackupAnswer;
 pub use backup_record::BackupHealth;
 pub use backup_turns::Transfer;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{ArchiveHealth, Budget, Clock, Reason, Reservation, Store, SystemClock};
+use kvstore_storage::{ArchiveControl, Budget, Clock, Reason, Reservation, Store, SystemClock};
 use kvstore_types::{Consistency, FailedCondition, Outcome, Revision, Timestamp, UnfitItem, WriteBatch, limits};
 
 use tokio::sync::Semaphore;
@@ -54,7 +54,7 @@ pub struct Service {
     clock: Arc<dyn Clock>,
     pub(crate) backups: Arc<Turns>,
     pub(crate) backup_record: BackupRecord,
-    pub(crate) archive: Arc<dyn Fn() -> Option<ArchiveHealth> + Send + Sync>,
+    pub(crate) archive: Option<Arc<dyn ArchiveControl>>,
     pub(crate) others: OtherNodes,
     pub(crate) listeners: Arc<Semaphore>,
     pub(crate) stopping: CancellationToken,
@@ -75,7 +75,7 @@ impl Service {
             uploads: Arc::default(),
             backups: Arc::default(),
             backup_record: BackupRecord::default(),
-            archive: Arc::new(|| None),
+            archive: None,
             others: OtherNodes::default(),
             listeners: Arc::new(Semaphore::new(limits.listeners_max)),
             stopping: CancellationToken::new(),
@@ -88,10 +88,10 @@ impl Service {
         Self { others, ..self }
     }
 
-    /// The same, with the state of an archive for health.
+    /// Connects the service to an archiver, for health reports and snapshot requests.
     #[must_use]
-    pub fn with_archive(self, health: impl Fn() -> Option<ArchiveHealth> + Send + Sync + 'static) -> Self {
-        Self { archive: Arc::new(health), ..self }
+    pub fn with_archive(self, archive: Arc<dyn ArchiveControl>) -> Self {
+        Self { archive: Some(archive), ..self }
     }
 
     /// The same with another clock, by which tokens and links end.

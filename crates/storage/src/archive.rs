@@ -5,7 +5,7 @@
 use std::{io, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
-use kvstore_types::Timestamp;
+use kvstore_types::{Revision, Timestamp};
 
 use crate::{
     backup::checkpoint::Checkpoint,
@@ -55,6 +55,12 @@ pub trait ArchiveSource: Send + Sync {
     /// The names of the stores that it was made from.
     fn origins(&self) -> Vec<String>;
 
+    /// The number of the last record that this store inherited from one of its origins, if that is known.
+    fn inherited_until(&self, origin: &str) -> Option<u64>;
+
+    /// The end of the history that the operator deliberately left by restoring this store to an earlier point in time.
+    fn abandoned(&self) -> Option<RecordId>;
+
     fn role(&self) -> ArchiveRole;
 
     /// The last applied record, and a position that is not before it.
@@ -102,11 +108,25 @@ pub trait RestoreSink {
     /// It can't be made.
     fn begin(&mut self) -> io::Result<PathBuf>;
 
-    /// Appends the next record.
+    /// Applies the next record.
     ///
     /// # Errors
     /// It can't be written, or does not follow the files or the record before.
     fn append(&mut self, record: &LogRecord) -> io::Result<()>;
+}
+
+/// Describes the point in an archive from which a data directory was restored.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct RestorePoint {
+    /// The store that wrote the last restored record.
+    pub store: String,
+    pub record: RecordId,
+    pub position: Position,
+    /// The highest revision in any history of the archive. The restored store continues above it.
+    pub highest_revision: Revision,
+    /// The end of the restored history, if the restore stopped before it.
+    pub abandoned: Option<RecordId>,
 }
 
 /// The state of the archive of a running server.
@@ -116,6 +136,21 @@ pub struct ArchiveHealth {
     pub behind: Duration,
     /// The earliest time from which on every moment can be restored; `None` without a snapshot that the log goes on from.
     pub restorable_since: Option<Timestamp>,
+    /// When the newest usable snapshot was taken.
+    pub last_snapshot_at: Option<Timestamp>,
+    /// Whether an operator has requested a snapshot that is not complete yet.
+    pub snapshot_requested: bool,
     /// What is wrong, and what to do.
     pub problem: Option<String>,
+    /// A stable name for each problem that `problem` describes.
+    pub problem_kinds: Vec<&'static str>,
+}
+
+/// The interface through which the service observes and controls the archiver of a running server.
+pub trait ArchiveControl: Send + Sync {
+    /// Returns `None` while another node writes the archive, and after shutdown.
+    fn health(&self) -> Option<ArchiveHealth>;
+
+    /// Starts a snapshot in the background. Returns `false` if this node does not write the archive.
+    fn request_snapshot(&self) -> bool;
 }

@@ -226,14 +226,23 @@ struct Archive {
     /// From this time on every moment can be restored; null until a snapshot is whole.
     #[schema(example = "2026-11-22T21:00:00.000000Z")]
     restorable_since: Option<String>,
+    /// When the newest usable snapshot was taken, or null if there is none.
+    #[schema(example = "2026-11-29T21:00:00.000000Z")]
+    last_snapshot_at: Option<String>,
+    /// Whether a snapshot that an operator requested is still in progress.
+    snapshot_requested: bool,
     /// What is wrong, and what to do; null where nothing is.
     problem: Option<String>,
+    /// A stable name for each current problem: `upload`, `slow`, `snapshot`, `no_snapshot`, `retention`, `verification`, `objects_lost` or
+    /// `missing_writes`.
+    problem_kinds: Vec<&'static str>,
 }
 
 impl Archive {
-    fn of(ArchiveHealth { behind, restorable_since, problem }: ArchiveHealth) -> Self {
+    fn of(ArchiveHealth { behind, restorable_since, last_snapshot_at, snapshot_requested, problem, problem_kinds }: ArchiveHealth) -> Self {
         let behind_seconds = behind.as_secs() + u64::from(behind.subsec_nanos() > 0);
-        Self { behind_seconds, restorable_since: restorable_since.map(time_text), problem }
+        let (restorable_since, last_snapshot_at) = (restorable_since.map(time_text), last_snapshot_at.map(time_text));
+        Self { behind_seconds, restorable_since, last_snapshot_at, snapshot_requested, problem, problem_kinds }
     }
 }
 

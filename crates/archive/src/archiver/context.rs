@@ -2,12 +2,12 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use kvstore_storage::{ArchiveHealth, ArchiveSource, Budget, Clock, background::CheckDatabase};
-use kvstore_types::Timestamp;
+use kvstore_storage::{ArchiveHealth, ArchiveSource, Budget, Clock, RecordId, background::CheckDatabase};
+use kvstore_types::{Timestamp, limits::ARCHIVE_KEEP_SECONDS_DEFAULT};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::status::Status;
+use super::{expected::Expected, status::Status};
 use crate::{
     archive::Archive,
     limits::{STOP_TICK, TICK_MAX},
@@ -18,8 +18,8 @@ use crate::{
 pub struct ArchiverOptions {
     /// How far the archive may be behind.
     pub every: Duration,
-    /// How far back every moment can be restored.
-    pub keep: Duration,
+    /// The retention period. If it is `None`, the period that is recorded in the archive applies, or else the default.
+    pub keep: Option<Duration>,
     pub check_database: CheckDatabase,
     /// Log that is on its way is taken out of this.
     pub budget: Budget,
@@ -31,6 +31,8 @@ pub(super) struct Context {
     pub(super) source: Arc<dyn ArchiveSource>,
     pub(super) options: ArchiverOptions,
     pub(super) status: Mutex<Status>,
+    /// This lock is held during each scan and verification and while a snapshot is published, so that none of them sees half of another.
+    pub(super) expected: tokio::sync::Mutex<Expected>,
     /// When the archiver was started, by the clock that does not jump.
     pub(super) started: Timestamp,
     /// The server stops: the rest is uploaded.
@@ -43,8 +45,18 @@ impl Context {
     pub(super) fn new(archive: Archive, source: Arc<dyn ArchiveSource>, options: ArchiverOptions) -> Self {
         // Health must not show a leader without its archive, before its thread has begun.
         let status = if source.role() == kvstore_storage::ArchiveRole::Leader { Status::of_session() } else { Status::default() };
-        let (finish, abort) = Default::default();
-        Self { archive, source, started: options.clock.now(), options, status: Mutex::new(status), finish, abort }
+        let (expected, finish, abort) = Default::default();
+        Self { archive, source, started: options.clock.now(), options, status: Mutex::new(status), expected, finish, abort }
+    }
+
+    pub(super) fn keep(&self) -> Duration {
+        self.options.keep.or(self.status.lock().recorded_keep).unwrap_or(Duration::from_secs(ARCHIVE_KEEP_SECONDS_DEFAULT))
+    }
+
+    /// Whether this store's data includes a record.
+    pub(super) fn is_local(&self, record: RecordId) -> bool {
+        let is_archived = self.status.lock().archived.is_some_and(|last| last.run == record.run && record.number <= last.number);
+        is_archived || self.source.resume_points().contains(&record) || self.source.read_after(record, 0).is_ok()
     }
 
     pub(super) fn tick_length(&self) -> Duration {
@@ -64,8 +76,8 @@ impl Context {
     }
 
     pub(super) fn publish_metrics(&self) {
-        let (behind, written_bytes) = (self.health().map(|health| health.behind), self.source.written_bytes());
-        self.status.lock().publish_metrics(behind.unwrap_or_default(), written_bytes);
+        let (health, written_bytes) = (self.health(), self.source.written_bytes());
+        self.status.lock().publish_metrics(health.as_ref(), written_bytes);
     }
 }
 

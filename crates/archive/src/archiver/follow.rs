@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_storage::EngineError;
+use kvstore_storage::{EngineError, Reservation};
 
 use super::{
     backoff::Backoff,
@@ -29,12 +29,15 @@ struct Follower<'a> {
     cursor: Cursor,
     /// Whether the last note could not be written.
     note_failed: bool,
+    /// The memory for one upload. It is kept while there is a backlog, because under overload requests would take it in between
+    /// and force small uploads just when the log grows fastest.
+    memory: Option<Reservation>,
 }
 
 /// Uploads the log. Returns once the server stops and a restore has all.
 pub(super) async fn follow(context: &Context, store: &Arc<str>, cursor: Cursor) {
     let period = context.options.every - (context.options.every / 4).min(UPLOAD_TIME_MAX);
-    let mut follower = Follower { context, store, cursor, note_failed: false };
+    let mut follower = Follower { context, store, cursor, note_failed: false, memory: None };
     let (began, mut last_upload, mut backoff) = (Instant::now(), None::<Instant>, Backoff::default());
     loop {
         // In this order: what is seen to be archived was written before.
@@ -76,6 +79,7 @@ pub(super) async fn follow(context: &Context, store: &Arc<str>, cursor: Cursor) 
                 }
             }
         }
+        follower.memory = None;
         context.tick().await;
     }
 }
@@ -94,8 +98,8 @@ impl Follower<'_> {
         let Context { archive, source, options, .. } = self.context;
         // Records and their compressed form are in memory together.
         let bytes_max = LOG_OBJECT_BYTES.min(options.budget.limit() / 8);
-        let mut share = options.budget.reserve(2 * bytes_max);
-        let records = match source.read_after(self.cursor.0, if share.is_some() { bytes_max } else { LOG_OBJECT_BYTES_MIN }) {
+        self.memory = self.memory.take().or_else(|| options.budget.reserve(2 * bytes_max));
+        let records = match source.read_after(self.cursor.0, if self.memory.is_some() { bytes_max } else { LOG_OBJECT_BYTES_MIN }) {
             Ok(records) => records,
             Err(error @ (EngineError::Purged | EngineError::Damaged(_))) => return self.mark_gap(&error).await,
             Err(error) => return Err(ArchiveError::local(error)),
@@ -103,11 +107,12 @@ impl Follower<'_> {
         let bytes: u64 = records.iter().map(|record| (record.heads.len() + record.values.len()) as u64).sum();
         let Some((object, mut contents)) = log_object::encode(self.store, self.cursor, records)? else { return Ok(()) };
         contents.shrink_to_fit();
-        if let Some(share) = &mut share {
-            // One large record is sent with the share that there is.
-            let _ = share.set(share.bytes().min(contents.len() as u64));
+        if let Some(memory) = self.memory.as_mut().filter(|_| bytes < bytes_max) {
+            // There is no backlog, so only the compressed object needs memory until it has been sent.
+            let _ = memory.set(memory.bytes().min(contents.len() as u64));
         }
         archive.put(object.to_string(), contents.into()).await?;
+        self.memory.take_if(|_| bytes < bytes_max);
         self.advance(&object);
         let mut status = self.context.status.lock();
         status.archived_bytes = (status.archived_bytes + bytes).min(source.written_bytes());

@@ -1,33 +1,39 @@
 //! `Archiver`: writes the archive of a running store, on a thread of its own, for as long as this node is the one that does.
 //!
-//! A session begins with a listing (`resume.rs`). Then the log is uploaded (`follow.rs`) beside snapshots (`snapshot.rs`) and retention
-//! (`survey.rs`), which `schedule.rs` takes turns with. A quiet store sends nothing.
+//! A session begins with a scan of the archive (`resume.rs`). Three tasks then run concurrently: one uploads the log (`follow.rs`), one
+//! takes snapshots and runs retention (`schedule.rs`), and one verifies that the archive is still intact (`verify.rs`).
 
+mod assess;
 mod backoff;
 mod context;
+mod expected;
 mod follow;
 mod resume;
 mod schedule;
 mod snapshot;
 mod status;
-mod survey;
 mod upload;
+mod verify;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use kvstore_storage::{ArchiveHealth, ArchiveRole, ArchiveSource};
+use kvstore_storage::{ArchiveControl, ArchiveHealth, ArchiveRole, ArchiveSource};
 use tokio::{runtime::Handle, sync::oneshot, time::timeout};
 use tokio_util::sync::DropGuard;
 
 pub use self::context::ArchiverOptions;
-use self::{context::Context, follow::follow, resume::resume, schedule::keep_snapshots, status::Status};
+use self::{context::Context, follow::follow, resume::resume, schedule::keep_snapshots, status::Status, verify::keep_verifying};
 use crate::{
     archive::{Archive, LABEL},
     error::ArchiveError,
+    object::Object,
 };
 
-/// The object by which the first start finds out whether it may write and delete.
+/// The object by which the first start finds out whether it may write, read and delete.
 const PROBE: &str = "kvstore-first-start";
 /// How long cancelled work may take to let go of the store.
 const RELEASE_MAX: Duration = Duration::from_secs(1);
@@ -60,10 +66,10 @@ impl Archiver {
         Ok(Self { _abort: context.abort.clone().drop_guard(), context, ended })
     }
 
-    /// Gives its state at any time; `None` while another node archives, and after the end.
-    pub fn health(&self) -> impl Fn() -> Option<ArchiveHealth> + Send + Sync + use<> {
-        let context = Arc::downgrade(&self.context);
-        move || context.upgrade()?.health()
+    /// Returns a handle for health reports and snapshot requests that does not keep the store open.
+    #[must_use]
+    pub fn control(&self) -> Arc<dyn ArchiveControl> {
+        Arc::new(Control(Arc::downgrade(&self.context)))
     }
 
     /// Uploads the rest within a time, logs what is missing, and ends. Returns whether a restore has all.
@@ -87,22 +93,51 @@ impl Archiver {
     }
 }
 
+struct Control(Weak<Context>);
+
+impl ArchiveControl for Control {
+    fn health(&self) -> Option<ArchiveHealth> {
+        self.0.upgrade()?.health()
+    }
+
+    fn request_snapshot(&self) -> bool {
+        let context = self.0.upgrade().filter(|context| context.health().is_some());
+        context.map(|context| context.status.lock().snapshot_requests += 1).is_some()
+    }
+}
+
 /// Refuses a place as the first start of a store would. `names`: the store's, and those of the stores that it was made from. Writes nothing.
 ///
 /// # Errors
 /// The storage refuses or does not answer, or the place holds another store.
 pub async fn admits(archive: &Archive, names: &[String]) -> Result<(), ArchiveError> {
-    resume::refuse_other_store(archive, &archive.list().await?, names)
+    let objects = archive.list_merged().await?;
+    refuse_other_application(archive, &objects).await?;
+    resume::refuse_other_store(archive, &objects, names)
+}
+
+async fn refuse_other_application(archive: &Archive, objects: &[Object]) -> Result<(), ArchiveError> {
+    if objects.is_empty() && archive.has_files().await? && !archive.exists(LABEL).await? {
+        return Err(ArchiveError::Refused(format!(
+            "{} is not a kvstore archive, but it already contains objects under files/; set --archive to an unused path",
+            archive.place()
+        )));
+    }
+    Ok(())
 }
 
 async fn adopt(archive: &Archive, source: &dyn ArchiveSource) -> Result<(), ArchiveError> {
-    let objects = archive.list().await?;
+    let objects = archive.list_merged().await?;
+    refuse_other_application(archive, &objects).await?;
     // A node that has yet to join its cluster can't tell. Its session will.
     if let Some(store) = source.name() {
         resume::refuse_other_store(archive, &objects, &resume::names(&store, source))?;
     }
     archive.put(PROBE.into(), Bytes::new()).await?;
+    // Another node that starts at the same time may delete the probe first. A "not found" response still proves the permission to read.
+    let read = archive.exists(PROBE).await;
     archive.delete(vec![PROBE.into()]).await?;
+    read?;
     archive.put(LABEL.into(), Bytes::new()).await?;
     note_place(archive, source);
     Ok(())
@@ -155,7 +190,7 @@ async fn session(context: &Arc<Context>, store: Arc<str>) -> SessionEnd {
             finished
         };
         // A snapshot is waited for: it holds a checkpoint, and the store.
-        tokio::join!(log, keep_snapshots(context, &store, &cancel)).0
+        tokio::join!(log, keep_snapshots(context, &store, &cancel), cancel.run_until_cancelled(keep_verifying(context, &store))).0
     };
     let watch = async {
         while !cancel.is_cancelled() && context.source.role() != ArchiveRole::Follower {

@@ -4,14 +4,23 @@
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use kvstore_storage::{ArchiveSource, EngineError, Position, RecordId};
 use kvstore_types::Timestamp;
 
-use super::{backoff::Backoff, context::Context, survey::Survey};
-use crate::{archive::Archive, error::ArchiveError, object::Object, span::time_text};
+use super::{assess::Findings, backoff::Backoff, context::Context};
+use crate::{
+    archive::{Archive, LABEL},
+    error::ArchiveError,
+    history::histories,
+    object::Object,
+    scan::Scan,
+    span::time_text,
+};
 
 /// The last archived record, and the position after it.
 pub(super) type Cursor = (RecordId, Position);
@@ -20,7 +29,7 @@ pub(super) type Cursor = (RecordId, Position);
 const FIRST_WRITE_BYTES_MAX: u64 = 4 << 10;
 
 /// Lists the archive until that succeeds.
-pub(super) async fn resume(context: &Context, store: &str) -> Cursor {
+pub(super) async fn resume(context: &Context, store: &Arc<str>) -> Cursor {
     // Until the storage answers, the store's note is all there is to go by.
     let points = context.source.resume_points();
     context.source.hold_after(points.iter().map(|point| point.number).min().unwrap_or_default());
@@ -42,32 +51,48 @@ pub(super) async fn resume(context: &Context, store: &str) -> Cursor {
     }
 }
 
-async fn attempt(context: &Context, store: &str) -> Result<Cursor, ArchiveError> {
+async fn attempt(context: &Context, store: &Arc<str>) -> Result<Cursor, ArchiveError> {
     let (archive, source) = (&context.archive, &*context.source);
-    let objects = archive.list().await?;
-    if objects.is_empty() && !archive.has_label().await? {
+    let objects = archive.list_merged().await?;
+    let is_emptied = objects.is_empty() && !archive.exists(LABEL).await?;
+    if is_emptied && archive.is_directory() {
         let advice = "mount it, or to begin again remove the file ARCHIVE from the data directory and restart";
         return Err(ArchiveError::Refused(format!("{} is empty, though this store's archive was begun there; {advice}", archive.place())));
     }
     refuse_other_store(archive, &objects, &names(store, source))?;
-    let survey = Survey::read(archive, objects).await?;
-    let cursor = find_cursor(&survey.objects, store, source)?;
+    if is_emptied {
+        archive.put(LABEL.into(), Bytes::new()).await?;
+        context.status.lock().report_deletion();
+    }
+    let scan = Scan::read(archive, objects).await?;
+    let cursor = find_cursor(&scan.objects, store, source)?;
     source.hold_after(cursor.0.number);
+    let findings = Findings::of(context, &scan, cursor.0).await?;
+    let mut expected = context.expected.lock().await;
     // A start must not set the lag back, or a server that restarts often would never raise the alert.
     let lacks_since = first_write_after(context, cursor.0).unwrap_or(Some(cursor.1.stamp));
     let mut status = context.status.lock();
     status.caught_up = Some(lacks_since.map_or_else(Instant::now, |time| instant_of(context, time)));
     (status.archived, status.log_problem) = (Some(cursor.0), None);
-    survey.assess(cursor.0, &mut status);
-    if let Some(time) = survey.restorable_until(cursor.0).filter(|_| status.base.is_none()) {
+    *expected = findings.report(context, store, &scan, cursor.0, &mut status);
+    if let Some(time) = restorable_until(&scan, cursor.0).filter(|_| status.base.is_none()) {
         status.baseless_since = Some(instant_of(context, time));
     }
-    if survey.objects.is_empty() {
+    let store = &**store;
+    if scan.objects.is_empty() {
         tracing::info!(place = archive.place(), store, record = cursor.0.number, "a new archive is begun");
     } else {
         tracing::info!(place = archive.place(), store, record = cursor.0.number, "the archive goes on");
     }
     Ok(cursor)
+}
+
+/// The last time to which the history with this record can be restored, or the time when it began if it cannot be restored at all.
+fn restorable_until(scan: &Scan, record: RecordId) -> Option<Timestamp> {
+    let histories = histories(&scan.objects);
+    let own = histories.iter().find(|history| history.contains(record))?;
+    let last = scan.restorable(own).pop().map(|span| span.to);
+    Some(last.or_else(|| own.objects().next().map(Object::lowest))?.stamp)
 }
 
 fn first_write_after(context: &Context, record: RecordId) -> Result<Option<Timestamp>, EngineError> {
@@ -125,6 +150,9 @@ fn find_cursor(objects: &[Object], store: &str, source: &dyn ArchiveSource) -> R
             Err(error) => return Err(ArchiveError::local(error)),
         }
     }
-    let before_end = run_ends.values().filter(|object| object.last.number < end.0.number);
+    // An origin's later records are not part of this store. Marking the gap after them would hide that this store lacks them.
+    let is_inherited = |object: &&Object| source.inherited_until(&object.store).is_some_and(|last| object.last.number <= last);
+    let other_ends = run_ends.values().copied().filter(|object| source.inherited_until(&object.store).is_none());
+    let before_end = other_ends.chain(objects.iter().filter(is_inherited)).filter(|object| object.last.number < end.0.number);
     Ok(before_end.max_by_key(|object| (object.written, object.last.number)).map_or(end, |object| (object.last, object.position)))
 }

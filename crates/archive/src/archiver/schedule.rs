@@ -1,68 +1,82 @@
-//! When snapshots are taken, and when retention runs.
+//! Decides when to take a snapshot and when to run retention.
 //!
-//! A snapshot is due where the log has none of this store to go on from, after a day with writes, and after much log. A survey follows each, and
-//! deletes what has expired; in the first hour after a start that is put off. While uploads fail, retention runs
-//! without a snapshot: the storage may be full.
+//! A snapshot is due if this store has no usable one, after a day with writes, once the log is large compared with the data, and on
+//! request. Retention runs with the scan that follows each snapshot, and with periodic scans. Those are more frequent while uploads
+//! fail, because the object store may be full.
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use kvstore_types::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    assess::{Retention, rescan},
     backoff::Backoff,
     context::Context,
     snapshot::take_snapshot,
-    survey::{Retention, survey},
 };
 use crate::{
     error::ArchiveError,
     history::minus,
-    limits::{DAY, RETENTION_DELAY, RETENTION_WHILE_FAILING, SNAPSHOT_LOG_BYTES, SNAPSHOT_RETRY_WAIT_MAX},
+    limits::{
+        CLOCK_TRUST_DELAY, DAY, SCAN_INTERVAL_MAX, SCAN_RETRY_WAIT_MIN, SNAPSHOT_INTERVAL_MIN, SNAPSHOT_LOG_BYTES_MAX,
+        SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_LOG_FACTOR, SNAPSHOT_RETRY_WAIT_MAX,
+    },
 };
 
-/// Runs until it is cancelled, and has let go of its checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trigger {
+    LogSize,
+    Other,
+}
+
+/// Runs until it is cancelled and has released its checkpoint.
 pub(super) async fn keep_snapshots(context: &Arc<Context>, store: &Arc<str>, cancel: &CancellationToken) {
-    let (mut backoff, mut gaps, mut retention) = (Backoff::default(), 0, Retention::Done);
-    let mut made_room = context.started;
+    let (mut backoff, mut events, mut is_confirmed) = (Backoff::default(), (0, 0), true);
+    let mut scans = PeriodicScans { last: context.options.clock.now(), retry_wait: SCAN_RETRY_WAIT_MIN, has_failed: false };
+    let mut size_triggered_at = Timestamp::ZERO;
     while !cancel.is_cancelled() {
-        let gaps_now = context.status.lock().gaps;
-        if std::mem::replace(&mut gaps, gaps_now) != gaps_now {
-            // The storage has just taken a marker.
+        let latest_events = {
+            let status = context.status.lock();
+            (status.gaps, status.snapshot_requests)
+        };
+        // A new gap marker proves that the object store works again, and an operator's request should not wait.
+        if std::mem::replace(&mut events, latest_events) != latest_events {
             backoff = Backoff::default();
         }
-        let now = context.options.clock.now();
-        let may_delete = minus(now, RETENTION_DELAY) >= context.started;
-        let is_failing = backoff.failures() > 0 || context.status.lock().log_problem.is_some();
-        if is_failing && may_delete && minus(now, RETENTION_WHILE_FAILING) >= made_room {
-            made_room = now;
-            // A storage that is away is reported by the uploads.
-            let _ = cancel.run_until_cancelled(survey(context, store, may_delete)).await;
-        }
-        let is_survey_due = retention == Retention::Due || retention == Retention::PutOff && may_delete;
-        let began = Instant::now();
+        cancel.run_until_cancelled(scans.run_if_due(context, store, backoff.failures() > 0)).await;
+        let (began, now) = (Instant::now(), context.options.clock.now());
         let step = if !backoff.is_over(context) {
             None
-        } else if is_snapshot_due(context, store) {
-            Some(take_snapshot(context, store, cancel).await.map(|()| Retention::Due))
-        } else if is_survey_due && !context.finish.is_cancelled() {
-            cancel.run_until_cancelled(confirm(context, store, may_delete)).await
+        } else if let Some(trigger) = snapshot_trigger(context, store, minus(now, SNAPSHOT_INTERVAL_MIN) >= size_triggered_at) {
+            let taken = take_snapshot(context, store, cancel).await;
+            if taken.is_ok() {
+                is_confirmed = false;
+                size_triggered_at = if trigger == Trigger::LogSize { now } else { size_triggered_at };
+            }
+            Some(taken)
+        } else if !is_confirmed && !context.finish.is_cancelled() {
+            let confirmed = cancel.run_until_cancelled(confirm(context, store)).await;
+            // The backoff ends only here, so that an object store that loses its objects does not receive one snapshot after another.
+            if matches!(confirmed, Some(Ok(()))) {
+                (is_confirmed, backoff, scans.last) = (true, Backoff::default(), now);
+            }
+            confirmed
         } else {
             None
         };
         match step {
             _ if cancel.is_cancelled() => {}
             None => drop(cancel.run_until_cancelled(context.tick()).await),
-            // A storage that does not keep what it takes must not be sent one snapshot after the other.
-            Some(Ok(Retention::Due)) => (retention, context.status.lock().snapshot_problem) = (Retention::Due, None),
-            Some(Ok(next)) => (retention, backoff, context.status.lock().snapshot_problem) = (next, Backoff::default(), None),
+            Some(Ok(())) => context.status.lock().snapshot_problem = None,
             Some(Err(error)) => {
                 // Reading all tables again and again would take the disk from requests.
                 let least = if backoff.failures() == 0 { Duration::ZERO } else { began.elapsed().min(SNAPSHOT_RETRY_WAIT_MAX) };
                 if let Some(next_try_in_seconds) = backoff.fail(context, least) {
-                    tracing::error!(%error, next_try_in_seconds, "a snapshot or the retention of the archive failed; what it has stays");
+                    tracing::error!(%error, next_try_in_seconds, "an archive snapshot failed; the earlier snapshots are unchanged");
                 }
                 context.status.lock().snapshot_problem = Some(error.to_string());
             }
@@ -70,19 +84,52 @@ pub(super) async fn keep_snapshots(context: &Arc<Context>, store: &Arc<str>, can
     }
 }
 
-/// The survey after a snapshot, which has to show it.
-async fn confirm(context: &Context, store: &str, may_delete: bool) -> Result<Retention, ArchiveError> {
-    let retention = survey(context, store, may_delete).await?;
-    let is_there = context.status.lock().base.is_some();
-    if is_there { Ok(retention) } else { Err(ArchiveError::Missing("the snapshot that was just stored, or the log after it,".into())) }
+struct PeriodicScans {
+    last: Timestamp,
+    /// The wait that applies while something fails.
+    retry_wait: Duration,
+    has_failed: bool,
 }
 
-fn is_snapshot_due(context: &Context, store: &Arc<str>) -> bool {
+impl PeriodicScans {
+    async fn run_if_due(&mut self, context: &Context, store: &Arc<str>, snapshots_fail: bool) {
+        let now = context.options.clock.now();
+        let is_failing = {
+            let status = context.status.lock();
+            self.has_failed || snapshots_fail || status.log_problem.is_some() || status.retention_problem.is_some()
+        };
+        let is_trusted = |time| minus(time, CLOCK_TRUST_DELAY) >= context.started;
+        let is_due = minus(now, if is_failing { self.retry_wait } else { SCAN_INTERVAL_MAX }) >= self.last;
+        if context.finish.is_cancelled() || !(is_due || is_trusted(now) && !is_trusted(self.last)) {
+            return;
+        }
+        // Uploads and verifications already report an unavailable object store.
+        self.has_failed = rescan(context, store, Retention::Run).await.is_err();
+        self.retry_wait = if is_failing { (self.retry_wait * 2).min(SCAN_INTERVAL_MAX) } else { SCAN_RETRY_WAIT_MIN };
+        self.last = now;
+    }
+}
+
+/// Scans the archive after a snapshot, and fails unless the scan finds that snapshot.
+async fn confirm(context: &Context, store: &Arc<str>) -> Result<(), ArchiveError> {
+    rescan(context, store, Retention::Run).await?;
+    let exists = context.status.lock().base.is_some();
+    if exists { Ok(()) } else { Err(ArchiveError::Missing("the snapshot that was just stored, or the log after it,".into())) }
+}
+
+fn snapshot_trigger(context: &Context, store: &Arc<str>, allows_size_trigger: bool) -> Option<Trigger> {
     let (end, now) = (context.source.end().0.number, context.options.clock.wall());
     let status = context.status.lock();
-    let Some(base) = &status.base else { return !status.has_open_gap };
+    let Some(base) = &status.base else { return (!status.has_open_gap).then_some(Trigger::Other) };
+    if context.finish.is_cancelled() {
+        return None;
+    }
     // One that was taken by a clock far ahead counts as old.
     let is_old = base.newest.taken().is_some_and(|taken| taken <= minus(now, DAY) || now <= minus(taken, DAY));
-    let is_outdated = end > base.newest.last.number && is_old || status.log_bytes >= SNAPSHOT_LOG_BYTES;
-    !context.finish.is_cancelled() && (base.newest.store != *store || is_outdated)
+    let is_outdated = end > base.newest.last.number && is_old || status.log_bytes >= SNAPSHOT_LOG_BYTES_MAX;
+    if is_outdated || base.newest.store != *store || status.is_snapshot_requested() {
+        return Some(Trigger::Other);
+    }
+    let is_large = status.log_bytes >= base.bytes.saturating_mul(SNAPSHOT_LOG_FACTOR).max(SNAPSHOT_LOG_BYTES_MIN);
+    (is_large && allows_size_trigger).then_some(Trigger::LogSize)
 }

@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     archive::StoredFiles,
+    claim,
     error::ArchiveError,
     limits::{READ_BYTES_PER_SECOND, UPLOAD_BYTES_PER_SECOND},
     object::{Kind, Object},
@@ -27,22 +28,34 @@ use crate::{
 
 const CANCELLED: &str = "the snapshot was cut short";
 
+/// A snapshot whose files have been uploaded, but whose manifest has not.
+struct Uploaded {
+    snapshot: Object,
+    list: SnapshotList,
+    /// The path of the claim on the new files.
+    claim: Option<String>,
+}
+
 pub(super) async fn take_snapshot(context: &Arc<Context>, store: &Arc<str>, cancel: &CancellationToken) -> Result<(), ArchiveError> {
     let cancelled = || ArchiveError::local(CANCELLED);
     // First, since it fails soonest where the storage is away.
     let stored = cancel.run_until_cancelled(context.archive.list_files()).await.ok_or_else(cancelled)??;
-    let (gaps, log_bytes) = {
+    let (gaps, log_bytes, requests) = {
         let status = context.status.lock();
-        (status.gaps, status.log_bytes)
+        (status.gaps, status.log_bytes, status.snapshot_requests)
     };
-    let (snapshot, list) = store_files_while_there_is_room(context, store, stored, cancel).await?;
-    cancel.run_until_cancelled(publish(context, &snapshot, &list, gaps)).await.ok_or_else(cancelled)??;
-    let bytes: u64 = list.files.iter().map(|file| file.bytes).sum();
+    let Uploaded { snapshot, list, claim } = store_files_while_there_is_room(context, store, stored, cancel).await?;
+    cancel.run_until_cancelled(wait_for_log(context, &snapshot, gaps)).await.ok_or_else(cancelled)??;
+    // A scan that began before the manifest existed would report an older snapshot as the newest one.
+    let _no_scan = cancel.run_until_cancelled(context.expected.lock()).await.ok_or_else(cancelled)?;
+    cancel.run_until_cancelled(publish(context, &snapshot, &list, claim)).await.ok_or_else(cancelled)??;
+    let bytes = list.bytes();
     tracing::info!(revision = snapshot.position.revision.0, files = list.files.len(), bytes, "a snapshot is in the archive");
     let mut status = context.status.lock();
     if status.gaps == gaps && !status.has_open_gap {
         let since = status.base.as_ref().map_or(snapshot.position.stamp, |base| base.since);
-        status.set_base(Some(Base { newest: snapshot, since }));
+        status.set_base(Some(Base { newest: snapshot, bytes, since }));
+        status.satisfied_requests = requests;
         status.log_bytes = status.log_bytes.saturating_sub(log_bytes);
     }
     Ok(())
@@ -54,7 +67,7 @@ async fn store_files_while_there_is_room(
     store: &Arc<str>,
     stored: StoredFiles,
     cancel: &CancellationToken,
-) -> Result<(Object, SnapshotList), ArchiveError> {
+) -> Result<Uploaded, ArchiveError> {
     let stop = cancel.child_token();
     let (own_context, own_store, own_stop) = (Arc::clone(context), Arc::clone(store), stop.clone());
     let mut work = pin!(on_quiet_thread("archive-snapshot", move || store_files(&own_context, &own_store, &stored, &own_stop)));
@@ -71,12 +84,7 @@ async fn store_files_while_there_is_room(
 }
 
 /// Blocks.
-fn store_files(
-    context: &Context,
-    store: &Arc<str>,
-    stored: &StoredFiles,
-    stop: &CancellationToken,
-) -> Result<(Object, SnapshotList), ArchiveError> {
+fn store_files(context: &Context, store: &Arc<str>, stored: &StoredFiles, stop: &CancellationToken) -> Result<Uploaded, ArchiveError> {
     let taken = context.options.clock.wall();
     let (checkpoint, last, mut position) = context.source.checkpoint().map_err(ArchiveError::local)?;
     if position.stamp == Timestamp::ZERO {
@@ -94,14 +102,20 @@ fn store_files(
     }
     let files: Vec<_> = checkpoint.files().iter().map(|file| hash_file(checkpoint.path(), file, &mut pace)).collect::<Result<_, _>>()?;
     let mut pace = Pace::new(UPLOAD_BYTES_PER_SECOND, stop.clone());
-    for file in files.iter().filter(|file| stored.verify(file).is_err()) {
+    let new_files: Vec<_> = files.iter().filter(|file| stored.verify(file).is_err()).collect();
+    let hashes = new_files.iter().map(|file| file.blake3.clone()).collect();
+    let claimed = Handle::current().block_on(stop.run_until_cancelled(claim::write(&context.archive, &hashes)));
+    let claim = claimed.ok_or_else(|| ArchiveError::local(CANCELLED))??;
+    for file in new_files {
         Handle::current().block_on(upload_file(context, checkpoint.path(), file, (&mut pace, stop)))?;
     }
-    Ok((Object::new(store, Kind::Snapshot { taken }, last, position), SnapshotList::new(context.source.origins(), files)))
+    let abandoned = context.status.lock().abandoned.clone();
+    let list = SnapshotList::new(context.source.origins(), &abandoned, context.keep(), files);
+    Ok(Uploaded { snapshot: Object::new(store, Kind::Snapshot { taken }, last, position), list, claim })
 }
 
-/// Writes the list, once the log leads up to it and a listing shows all its files. `gaps`: how many there were before its checkpoint.
-async fn publish(context: &Context, snapshot: &Object, list: &SnapshotList, gaps: u64) -> Result<(), ArchiveError> {
+/// Waits until the archived log reaches the snapshot. `gaps` is the number of gaps before its checkpoint was taken.
+async fn wait_for_log(context: &Context, snapshot: &Object, gaps: u64) -> Result<(), ArchiveError> {
     loop {
         {
             let mut status = context.status.lock();
@@ -109,13 +123,20 @@ async fn publish(context: &Context, snapshot: &Object, list: &SnapshotList, gaps
                 return Err(ArchiveError::local("the log got a gap while the snapshot was taken"));
             }
             if status.archived.is_some_and(|archived| archived.number >= snapshot.last.number) {
-                break;
+                return Ok(());
             }
             status.awaited = snapshot.last.number;
         }
         context.tick().await;
     }
+}
+
+/// Writes the manifest once a listing shows all of its files.
+async fn publish(context: &Context, snapshot: &Object, list: &SnapshotList, claim: Option<String>) -> Result<(), ArchiveError> {
     let stored = context.archive.list_files().await?;
     list.files.iter().try_for_each(|file| stored.verify(file))?;
-    context.archive.put(snapshot.to_string(), list.encode(snapshot).into()).await
+    context.archive.put(snapshot.to_string(), list.encode(snapshot).into()).await?;
+    // If this fails, retention deletes the claim a day later.
+    let _ = context.archive.delete(Vec::from_iter(claim)).await;
+    Ok(())
 }

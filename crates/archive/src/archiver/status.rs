@@ -6,11 +6,22 @@ use kvstore_storage::{ArchiveHealth, RecordId};
 use kvstore_types::Timestamp;
 use metrics::{describe_counter, describe_gauge, gauge};
 
-use crate::{archive::REQUESTS_METRIC, limits::LAG_MAX, object::Object};
+use crate::{
+    archive::REQUESTS_METRIC,
+    limits::{LAG_MAX, LOSS_REPORT_MIN},
+    object::Object,
+};
 
 const BEHIND_SECONDS: &str = "kvstore_archive_behind_seconds";
 const BEHIND_BYTES: &str = "kvstore_archive_behind_bytes";
+const PROBLEM: &str = "kvstore_archive_problem";
 const LAST_SNAPSHOT: &str = "kvstore_archive_last_snapshot_timestamp_seconds";
+
+/// The names of the problems in health and in the metric, in the order of [`Status::problems`].
+const PROBLEM_KINDS: [&str; 8] =
+    ["upload", "snapshot", "verification", "slow", "no_snapshot", "objects_lost", "missing_writes", "retention"];
+const DELETED: &str = "objects that a restore needs were deleted from the archive, so earlier points in time may be lost. A new snapshot \
+    replaces them. Remove the lifecycle rule or job that deleted them";
 
 #[derive(Default)]
 pub(super) struct Status {
@@ -36,16 +47,29 @@ pub(super) struct Status {
     pub(super) awaited: u64,
     pub(super) log_problem: Option<String>,
     pub(super) snapshot_problem: Option<String>,
-    /// What the last survey found missing.
+    pub(super) verification_problem: Option<String>,
+    pub(super) retention_problem: Option<String>,
+    /// Describes an object that the last scan found missing.
     pub(super) loss: Option<String>,
-    /// Another writer that it found, and until when that counts.
-    pub(super) rival: Option<(String, Instant)>,
+    /// Describes archived writes that this store lacks.
+    pub(super) missing_writes: Option<String>,
+    /// When the archive was last found to have lost its label or its newest snapshot.
+    deletion_found: Option<Instant>,
+    /// The number of snapshots that operators have requested, and how many of those requests a later snapshot has satisfied.
+    pub(super) snapshot_requests: u64,
+    pub(super) satisfied_requests: u64,
+    /// The deliberately abandoned histories, which each new manifest must record again.
+    pub(super) abandoned: Vec<RecordId>,
+    /// The retention period in the newest manifest.
+    pub(super) recorded_keep: Option<Duration>,
 }
 
 /// The snapshots that the log goes on from without a gap.
 #[derive(Clone)]
 pub(super) struct Base {
     pub(super) newest: Object,
+    /// The total size of the newest snapshot's files.
+    pub(super) bytes: u64,
     /// The time of the oldest.
     pub(super) since: Timestamp,
 }
@@ -60,12 +84,46 @@ impl Status {
         self.base = base;
     }
 
+    pub(super) const fn is_snapshot_requested(&self) -> bool {
+        self.snapshot_requests > self.satisfied_requests
+    }
+
+    pub(super) fn report_deletion(&mut self) {
+        if !self.is_deletion_recent() {
+            tracing::error!("objects that a restore needs were deleted from the archive; a new snapshot will replace them");
+        }
+        self.deletion_found = Some(Instant::now());
+    }
+
+    fn is_deletion_recent(&self) -> bool {
+        self.deletion_found.is_some_and(|found| found.elapsed() < LOSS_REPORT_MIN)
+    }
+
     /// `end`: the last record of the store.
     pub(super) fn health(&self, end: u64, every: Duration) -> Option<ArchiveHealth> {
         let (began, caught_up) = self.began.zip(self.caught_up)?;
         let lag = self.archived.is_none_or(|archived| archived.number < end).then(|| caught_up.elapsed());
         let behind = self.baseless_since.map(|since| since.elapsed()).max(lag).map(|behind| behind.max(Duration::from_nanos(1)));
-        let base = match (&self.base, self.archived) {
+        let is_slow = self.log_problem.is_none() && lag.is_some_and(|lag| lag.min(began.elapsed()) > every + LAG_MAX);
+        let (mut problem_kinds, mut descriptions) = (Vec::new(), Vec::new());
+        for (kind, description) in PROBLEM_KINDS.into_iter().zip(self.problems(is_slow)).filter_map(|(kind, text)| Some((kind, text?))) {
+            problem_kinds.push(kind);
+            if !descriptions.contains(&description) {
+                descriptions.push(description);
+            }
+        }
+        Some(ArchiveHealth {
+            behind: behind.unwrap_or_default(),
+            restorable_since: self.base.as_ref().map(|base| base.since),
+            last_snapshot_at: self.base.as_ref().and_then(|base| base.newest.taken()),
+            snapshot_requested: self.is_snapshot_requested(),
+            problem: (!descriptions.is_empty()).then(|| descriptions.join("; ")),
+            problem_kinds,
+        })
+    }
+
+    fn problems(&self, is_slow: bool) -> [Option<&str>; PROBLEM_KINDS.len()] {
+        let no_snapshot = match (&self.base, self.archived) {
             (Some(_), _) => None,
             (None, None) => Some("the archive has not been listed yet"),
             (None, _) if self.has_open_gap || self.gaps > 0 => {
@@ -73,21 +131,24 @@ impl Status {
             }
             (None, _) => Some("nothing can be restored until the first snapshot is whole"),
         };
-        let is_slow = self.log_problem.is_none() && lag.is_some_and(|lag| lag.min(began.elapsed()) > every + LAG_MAX);
-        let slow = is_slow.then_some("uploads do not keep up: the storage is slow, or does not answer");
-        let rival = self.rival.as_ref().filter(|(_, until)| Instant::now() < *until).map(|(text, _)| text.as_str());
-        let snapshot_problem = self.snapshot_problem.as_deref().filter(|_| self.snapshot_problem != self.log_problem);
-        let problems = [self.log_problem.as_deref(), snapshot_problem, slow, base, self.loss.as_deref(), rival];
-        let problem = problems.into_iter().flatten().collect::<Vec<_>>().join("; ");
-        Some(ArchiveHealth {
-            behind: behind.unwrap_or_default(),
-            restorable_since: self.base.as_ref().map(|base| base.since),
-            problem: Some(problem).filter(|problem| !problem.is_empty()),
-        })
+        [
+            self.log_problem.as_deref(),
+            self.snapshot_problem.as_deref(),
+            self.verification_problem.as_deref(),
+            is_slow.then_some("uploads do not keep up: the storage is slow, or does not answer"),
+            no_snapshot,
+            self.is_deletion_recent().then_some(DELETED).or(self.loss.as_deref()),
+            self.missing_writes.as_deref(),
+            self.retention_problem.as_deref(),
+        ]
     }
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are floating point; bytes and seconds below 2^53 are exact")]
-    pub(super) fn publish_metrics(&self, behind: Duration, written_bytes: u64) {
+    pub(super) fn publish_metrics(&self, health: Option<&ArchiveHealth>, written_bytes: u64) {
+        for kind in PROBLEM_KINDS {
+            gauge!(PROBLEM, "kind" => kind).set(u8::from(health.is_some_and(|health| health.problem_kinds.contains(&kind))));
+        }
+        let behind = health.map(|health| health.behind).unwrap_or_default();
         gauge!(BEHIND_SECONDS).set(behind.as_secs_f64());
         gauge!(BEHIND_BYTES).set(if behind.is_zero() { 0.0 } else { written_bytes.saturating_sub(self.archived_bytes) as f64 });
         if let Some(taken) = self.base.as_ref().and_then(|base| base.newest.taken()) {
@@ -100,6 +161,8 @@ pub(super) fn describe_metrics() {
     describe_gauge!(BEHIND_SECONDS, "For how long a restore from the archive has lacked writes.");
     describe_gauge!(BEHIND_BYTES, "Log that was written since the start, and is not archived.");
     describe_gauge!(LAST_SNAPSHOT, "When the newest snapshot in the archive was taken; 0 without one.");
+    describe_gauge!(PROBLEM, "1 while the archive has a problem of this kind. The field archive.problem in health describes it.");
     describe_counter!(REQUESTS_METRIC, "Requests to the archive's storage. A listing or a deletion counts once, whatever its pages.");
     [BEHIND_SECONDS, BEHIND_BYTES, LAST_SNAPSHOT].into_iter().for_each(|name| gauge!(name).set(0));
+    PROBLEM_KINDS.into_iter().for_each(|kind| gauge!(PROBLEM, "kind" => kind).set(0));
 }

@@ -6,3 +6,4 @@ mod retention;
 mod rig;
 mod snapshots;
 mod storage;
+mod verification;

@@ -113,7 +113,7 @@ async fn a_restored_store_is_archived_at_once_three_times_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quiet_store_sends_nothing_and_a_write_is_one_put() {
+async fn a_write_is_one_put_and_an_idle_store_uploads_nothing() {
     let rig = Rig::new();
     let node = rig.start("data").await;
     node.caught_up().await;
@@ -130,6 +130,7 @@ async fn a_quiet_store_sends_nothing_and_a_write_is_one_put() {
     // Many of its ticks. A loaded machine can hide a fault by that, and fail no sound run.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(node.stop(DEADLINE).await);
-    let requests = rig.storage.take_requests();
+    let mut requests = rig.storage.take_requests();
+    requests.retain(|(operation, _)| !["get", "list"].contains(operation));
     assert!(requests.len() == 3 && requests.iter().all(|(operation, path)| *operation == "put" && path.contains("/log/")), "{requests:?}");
 }

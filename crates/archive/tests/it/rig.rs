@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_archive::{Archive, ArchiveError, Archiver, ArchiverOptions, Moment, Span, Wanted, check, restore};
-use kvstore_embedded::{ChangesKept, EmbeddedConfig, begin_restore, check_database, open_embedded};
+use kvstore_embedded::{ChangesKept, EmbeddedConfig, Tokens, begin_restore, check_database, open_embedded};
 use kvstore_storage::{
     ArchiveHealth, ArchiveRole, ArchiveSource, Budget, CheckObserver, CheckProgress, Checkpoint, Clock as _, EngineError, Finding,
     LogRecord, ManualClock, MemoryPlan, OpenError, Position, RecordId, Store, StoreError,
@@ -33,7 +33,8 @@ pub(crate) type State = BTreeMap<String, (u64, Bytes)>;
 pub(crate) struct Rig {
     pub(crate) storage: Storage,
     pub(crate) clock: Arc<ManualClock>,
-    pub(crate) keep: Duration,
+    pub(crate) keep: Option<Duration>,
+    pub(crate) budget: Budget,
     restores: AtomicU32,
     dir: TempDir,
 }
@@ -50,6 +51,8 @@ pub(crate) struct Report {
     pub(crate) findings: Vec<String>,
     pub(crate) notes: Vec<String>,
     pub(crate) spans: Vec<Span>,
+    /// The number of files and log objects that it read.
+    pub(crate) objects: usize,
 }
 
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
@@ -63,7 +66,14 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 impl Rig {
     pub(crate) fn new() -> Self {
         let clock = Arc::new(ManualClock::at(START));
-        Self { storage: Storage::new(&clock), clock, keep: 3 * DAY, restores: 0.into(), dir: TempDir::new().expect("a directory") }
+        Self {
+            storage: Storage::new(&clock),
+            clock,
+            keep: Some(3 * DAY),
+            budget: Budget::default(),
+            restores: 0.into(),
+            dir: TempDir::new().expect("a directory"),
+        }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -101,7 +111,7 @@ impl Rig {
         let (store, is_short_of_space) = (self.open(config).await, Arc::<AtomicBool>::default());
         let source = Source { real: store.archive_source().expect("it has an archive"), is_short_of_space: Arc::clone(&is_short_of_space) };
         let (every, clock) = (Duration::from_millis(40), self.clock.clone());
-        let options = ArchiverOptions { every, keep: self.keep, check_database, budget: Budget::default(), clock };
+        let options = ArchiverOptions { every, keep: self.keep, check_database, budget: self.budget.clone(), clock };
         let archiver = Archiver::start(archive(&self.storage), Arc::new(source), options).await.expect("an archiver");
         Node { store, archiver, is_short_of_space }
     }
@@ -111,7 +121,7 @@ impl Rig {
         let open = || Ok::<_, ArchiveError>(begin_restore(&self.path(name)).expect("a new directory"));
         let restored =
             restore(&archive(storage).retrying(|_| true), (Wanted { at, history: None }, self.clock.now()), open, &mut |_| {}).await?;
-        restored.sink.finish(&restored.store, restored.record, restored.position).expect("a data directory");
+        restored.sink.finish(&restored.point, Tokens::Drop).expect("a data directory");
         Ok(restored.faults)
     }
 
@@ -136,13 +146,14 @@ impl Rig {
     }
 }
 
-fn archive(storage: &Storage) -> Archive {
+pub(crate) fn archive(storage: &Storage) -> Archive {
     Archive::new(Arc::new(storage.clone()), "s3://bucket/path")
 }
 
 pub(crate) async fn checked(storage: &Storage) -> Report {
     let mut report = Report::default();
-    report.spans = check(&archive(storage), &mut report).await.expect("an archive").spans;
+    let checked = check(&archive(storage), &mut report).await.expect("an archive");
+    (report.spans, report.objects) = (checked.spans, checked.read.items as usize);
     report
 }
 
@@ -178,7 +189,7 @@ impl Node {
     }
 
     pub(crate) fn health(&self) -> ArchiveHealth {
-        self.archiver.health()().expect("it archives")
+        self.archiver.control().health().expect("it archives")
     }
 
     pub(crate) async fn caught_up(&self) {
@@ -221,6 +232,14 @@ impl ArchiveSource for Source {
 
     fn origins(&self) -> Vec<String> {
         self.real.origins()
+    }
+
+    fn inherited_until(&self, origin: &str) -> Option<u64> {
+        self.real.inherited_until(origin)
+    }
+
+    fn abandoned(&self) -> Option<RecordId> {
+        self.real.abandoned()
     }
 
     fn role(&self) -> ArchiveRole {

@@ -77,6 +77,11 @@ impl Storage {
         self.0.dates.lock().keys().map(ToString::to_string).filter(|path| path.contains(part)).collect()
     }
 
+    /// Stores an object without a request, as another application would.
+    pub(crate) async fn insert(&self, path: &str) {
+        self.store(&path.into(), "foreign".into()).await.expect("stored");
+    }
+
     /// Deletes an object without a request.
     pub(crate) async fn lose(&self, path: &str) {
         self.0.dates.lock().remove(&path.into());

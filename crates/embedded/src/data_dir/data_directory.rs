@@ -56,7 +56,8 @@ pub struct DataDirectory {
     lineage: Lineage,
     current: Mutex<CurrentFile>,
     is_new: bool,
-    _lock: Lock,
+    /// `None` during a restore, which holds the lock itself.
+    lock: Option<Lock>,
 }
 
 impl DataDirectory {
@@ -98,8 +99,27 @@ impl DataDirectory {
             lineage: Lineage::parse(&text),
             current: Mutex::new(current),
             is_new,
-            _lock: lock,
+            lock: Some(lock),
         })
+    }
+
+    /// A directory that a restore is filling, so that the restore can open the storage engine before the directory has an identity file.
+    pub(super) fn restoring(root: &Path, identity: &str) -> Self {
+        Self {
+            root: root.to_owned(),
+            owner: Owner::Node,
+            identity: identity.to_owned(),
+            restored_at: None,
+            begun_at: None,
+            lineage: Lineage::default(),
+            current: Mutex::new(CurrentFile::first()),
+            is_new: false,
+            lock: None,
+        }
+    }
+
+    pub(crate) const fn is_restoring(&self) -> bool {
+        self.lock.is_none()
     }
 
     pub(crate) fn root(&self) -> &Path {
@@ -140,6 +160,11 @@ impl DataDirectory {
         &self.lineage
     }
 
+    /// The last record that the data had before a cluster began with them.
+    pub(crate) const fn begun_at(&self) -> Option<RecordId> {
+        self.begun_at
+    }
+
     /// Whether a cluster begins with these data up to this record.
     pub(crate) fn begins_with(&self, record: RecordId) -> bool {
         self.begun_at == Some(record)
@@ -152,7 +177,7 @@ impl DataDirectory {
 
     /// Makes the data those of a node that begins a cluster, from the moment the rename is on disk.
     pub(crate) fn begin_cluster(&self, id: &str, origin: &str, end: RecordId) -> io::Result<()> {
-        let lineage = Lineage { origins: [&self.lineage.origins[..], &[origin.to_owned()]].concat(), continued: None };
+        let lineage = Lineage { origins: [&self.lineage.origins[..], &[origin.to_owned()]].concat(), ..self.lineage.clone() };
         write_atomically(&self.root.join("IDENTITY"), &(begun_identity(id, end) + &lineage.lines()))
     }
 

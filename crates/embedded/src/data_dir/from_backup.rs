@@ -7,15 +7,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use bytes::Bytes;
 use kvstore_storage::{
-    OpenError, create_private_dir,
+    OpenError, Position, create_private_dir,
     permissions::{Purpose, give_to_owner},
     shut_out_others,
 };
 
 use super::{
     current::{CurrentFile, FIRST},
-    data_directory::{self, RESTORING},
+    data_directory::{self, DataDirectory, RESTORING},
     identity::{self, Lineage},
     lock,
     unwritten::is_unwritten,
@@ -31,6 +32,18 @@ use crate::{
     },
     tables::Tables,
 };
+
+/// The result of a restore.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The identity of the new store, which differs from that of the original store.
+    pub identity: String,
+    /// The position of the restored data.
+    pub position: Position,
+    /// The document that held the original store's API tokens, whether or not the restore kept them.
+    pub access_document: Option<Bytes>,
+}
 
 /// A data directory in the making. Unless it is finished, what was put there goes with it.
 pub(crate) struct RestoreTarget {
@@ -83,8 +96,8 @@ impl RestoreTarget {
         create_private_dir(&database)
     }
 
-    pub(crate) fn identity(&self) -> &str {
-        &self.identity.1
+    pub(crate) fn directory(&self) -> DataDirectory {
+        DataDirectory::restoring(&self.root, &self.identity.1)
     }
 
     pub(crate) fn database(&self) -> PathBuf {

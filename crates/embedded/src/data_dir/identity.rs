@@ -13,6 +13,9 @@ pub const DATA_FORMAT: u32 = 2;
 const RESTORED_FROM: &str = "restored from ";
 const MADE_FROM: &str = "made from ";
 const CONTINUES: &str = "continues record ";
+const ABANDONS: &str = "abandons record ";
+const REVISION_FLOOR: &str = "revisions continue above ";
+const KEEPS_TOKENS: &str = "keeps tokens";
 const AT_REVISION: &str = " at revision ";
 const BEGUN_AT: &str = "begun at record ";
 /// The format of the directories of a cluster's nodes: the state is the same, and the log is the cluster's, in `raft/`.
@@ -36,6 +39,15 @@ impl Owner {
     }
 }
 
+/// Whether a restored store keeps the API tokens of the original store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Tokens {
+    #[default]
+    Drop,
+    Keep,
+}
+
 /// The stores that the data were before, by which they may go on in their archive.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Lineage {
@@ -43,17 +55,34 @@ pub(crate) struct Lineage {
     pub(crate) origins: Vec<String>,
     /// The last record that was restored from an archive, as the archive names it.
     pub(crate) continued: Option<RecordId>,
+    /// The end of the history that a point-in-time restore deliberately left behind.
+    pub(crate) abandoned: Option<RecordId>,
+    /// Other stores may have issued revisions up to this one, so the restored store skips past it.
+    pub(crate) revision_floor: Option<Revision>,
+    pub(crate) tokens: Tokens,
 }
 
 impl Lineage {
     pub(crate) fn parse(text: &str) -> Self {
         let origins = text.lines().filter_map(|line| line.strip_prefix(RESTORED_FROM).or(line.strip_prefix(MADE_FROM))?.split(' ').next());
-        Self { origins: origins.map(str::to_owned).collect(), continued: record_after(text, CONTINUES) }
+        Self {
+            origins: origins.map(str::to_owned).collect(),
+            continued: record_after(text, CONTINUES),
+            abandoned: record_after(text, ABANDONS),
+            revision_floor: text.lines().find_map(|line| line.strip_prefix(REVISION_FLOOR)?.trim().parse().ok()).map(Revision),
+            tokens: if text.lines().any(|line| line.trim() == KEEPS_TOKENS) { Tokens::Keep } else { Tokens::Drop },
+        }
     }
 
     pub(crate) fn lines(&self) -> String {
-        let continued = self.continued.map(|RecordId { number, run }| format!("{CONTINUES}{number} {run}\n"));
-        self.origins.iter().map(|origin| format!("{MADE_FROM}{origin}\n")).chain(continued).collect()
+        let record = |label: &str, record: Option<RecordId>| record.map(|RecordId { number, run }| format!("{label}{number} {run}\n"));
+        let optional = [
+            record(CONTINUES, self.continued),
+            record(ABANDONS, self.abandoned),
+            self.revision_floor.map(|revision| format!("{REVISION_FLOOR}{revision}\n")),
+            (self.tokens == Tokens::Keep).then(|| format!("{KEEPS_TOKENS}\n")),
+        ];
+        self.origins.iter().map(|origin| format!("{MADE_FROM}{origin}\n")).chain(optional.into_iter().flatten()).collect()
     }
 }
 

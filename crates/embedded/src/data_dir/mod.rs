@@ -10,6 +10,7 @@ pub(crate) mod open_errors;
 pub(crate) mod set_aside;
 mod unwritten;
 
+pub use self::{from_backup::Restored, identity::Tokens};
 pub(crate) use self::{
     from_backup::{RestoreTarget, holds_store},
     identity::new_id,

@@ -38,6 +38,7 @@ pub(super) struct EngineSource<E, T> {
     hold: Arc<ArchiveHold>,
     owner: Owner,
     lineage: Lineage,
+    begun_at: Option<RecordId>,
     role: RoleOfNode,
     /// Where the last read began and ended, each with the record before it: the next one begins at either, mostly.
     offsets: Mutex<Vec<(RecordId, LogOffset)>>,
@@ -52,6 +53,7 @@ impl<E: Engine, T: Tables> EngineSource<E, T> {
             hold: context.archive.clone()?,
             owner: context.directory.owner(),
             lineage: context.directory.lineage().clone(),
+            begun_at: context.directory.begun_at(),
             role,
             offsets: Mutex::default(),
         })
@@ -83,6 +85,17 @@ impl<E: Engine, T: Tables> ArchiveSource for EngineSource<E, T> {
 
     fn origins(&self) -> Vec<String> {
         self.lineage.origins.clone()
+    }
+
+    fn inherited_until(&self, origin: &str) -> Option<u64> {
+        let is = |name: Option<&String>| name.is_some_and(|name| name == origin);
+        let restored = self.lineage.continued.filter(|_| is(self.lineage.origins.first())).map(|record| record.number);
+        // `cluster init` and `cluster recover` each add one record that the origin never had.
+        restored.or(self.begun_at.filter(|_| is(self.lineage.origins.last())).map(|record| record.number.saturating_sub(1)))
+    }
+
+    fn abandoned(&self) -> Option<RecordId> {
+        self.lineage.abandoned
     }
 
     fn role(&self) -> ArchiveRole {

@@ -5,10 +5,7 @@ use std::path::Path;
 use kvstore_storage::EngineError;
 
 use super::{database::Database, write_back::WhenFull};
-use crate::tables::Tables;
-
-/// After so many flushes a checkpoint is given up: the last write is still not durable in the tables.
-const FLUSHES_MAX: u32 = 10;
+use crate::{limits::FLUSHES_MAX, tables::Tables};
 
 impl<T: Tables> Database<T> {
     /// Leaves the next start nothing to replay, unless the disk is full or the tables are damaged.

@@ -44,6 +44,13 @@ fn entry(key: &Key, record: &Record<'_>, value: Option<Bytes>) -> Entry {
     Entry { key: key.clone(), header: record.header, media_type: record.media_type(), value }
 }
 
+/// Reads a value directly from the storage engine, whether or not it has expired.
+pub(super) fn value_in<T: Tables>(tables: &T, key: &Key) -> Result<Option<Bytes>, EngineError> {
+    let view = View { tables, snapshot: tables.snapshot(), mode: ReadMode::Uncached };
+    let stored = view.stored(key)?;
+    live(key, stored.as_deref(), Timestamp::ZERO)?.map(|record| view.value(key, &record)).transpose()
+}
+
 impl<T: Tables> Database<T> {
     pub(super) fn show_cached(&self, keys: &[&str], now: Timestamp, show: &mut kvstore_storage::ShowValue<'_>) -> Option<usize> {
         let found = self.cache.find_all(keys, INLINE_VALUE_BYTES_MAX);

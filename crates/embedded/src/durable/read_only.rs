@@ -2,17 +2,19 @@
 
 use std::path::Path;
 
+use bytes::Bytes;
 use kvstore_storage::{EngineError, OpenError};
-use kvstore_types::Timestamp;
+use kvstore_types::{Key, Revision, Timestamp};
 
 use super::{
     database::{LOG, stored_tip},
+    read::value_in,
     recover,
 };
 use crate::{
     data_dir::{data_directory, open_errors::file_error},
     limits::CHECK_MEMORY_MB,
-    log::wal::{Recovery, mark::AppliedPosition},
+    log::wal::{RecordId, Recovery, mark::AppliedPosition},
     tables::{Tables, layout::Tip},
 };
 
@@ -51,9 +53,23 @@ pub(crate) fn tip<T: Tables>(path: &Path) -> Result<Tip, OpenError> {
     stored_tip(&T::open_read_only(path, TIP_MEMORY_MB)?).map_err(|error| OpenError::Damaged(error.to_string()))
 }
 
+/// The access document in the storage engine files in this directory, if the store has one.
+pub(crate) fn access_document<T: Tables>(path: &Path) -> Result<Option<Bytes>, OpenError> {
+    value_in(&T::open_read_only(path, TIP_MEMORY_MB)?, &Key::of_access_document()).map_err(|error| OpenError::Damaged(error.to_string()))
+}
+
 /// When the store in a data directory that no process uses was last written, if that can be read.
 pub(crate) fn last_write<T: Tables>(root: &Path) -> Option<Timestamp> {
+    Some(open_current::<T>(root)?.reached().ok()?.position.stamp).filter(|stamp| *stamp != Timestamp::ZERO)
+}
+
+/// The last record of a single node that is not running, and the revision after that record.
+pub(crate) fn last_record<T: Tables>(root: &Path) -> Option<(RecordId, Revision)> {
+    let database = open_current::<T>(root)?;
+    Some((database.log.last().0, database.reached().ok()?.position.revision))
+}
+
+fn open_current<T: Tables>(root: &Path) -> Option<ReadOnlyDatabase<T>> {
     let look = data_directory::look(root).ok()?;
-    let reached = ReadOnlyDatabase::<T>::open(&look.database?, &look.identity, CHECK_MEMORY_MB).ok()?.reached().ok()?;
-    Some(reached.position.stamp).filter(|stamp| *stamp != Timestamp::ZERO)
+    ReadOnlyDatabase::open(&look.database?, &look.identity, CHECK_MEMORY_MB).ok()
 }

@@ -7,7 +7,7 @@ use super::{
     recover::{RecoveredDatabase, recover},
 };
 use crate::{
-    data_dir::{format_1_mark, open_errors::start_error},
+    data_dir::{Tokens, format_1_mark, open_errors::start_error},
     limits::{CUT_REVISIONS_SKIPPED, RESTORED_REVISIONS_SKIPPED},
     log::wal::mark::{self, HighWaterMark, Marked},
     tables::Tables,
@@ -40,18 +40,21 @@ pub(super) fn start<T: Tables>(tables: T, context: &EngineContext) -> Result<Dat
             "acknowledged writes are missing, and the start goes on without them, as it was told to"
         );
     }
-    let is_restored = directory.restored_at().is_some_and(|at| at.0 > 0 && at == reached.position.revision);
+    let floor = directory.lineage().revision_floor;
+    let is_restored = directory.restored_at().is_some_and(|at| (at.0 > 0 || floor.is_some()) && at == reached.position.revision);
     let skipped = match lost {
         Some(lost) => Some((lost, RESTORED_REVISIONS_SKIPPED)),
         // The mark may be older than what was lost.
-        None if accepts_loss || is_restored => Some((Position::default(), RESTORED_REVISIONS_SKIPPED)),
+        None if accepts_loss || is_restored => {
+            Some((Position { revision: floor.unwrap_or_default(), ..Position::default() }, RESTORED_REVISIONS_SKIPPED))
+        }
         // What looks like a write that was cut off may have been acknowledged, and damaged since.
         None => was_cut.then_some((Position::default(), CUT_REVISIONS_SKIPPED)),
     };
     if let Some((lost, revisions)) = skipped {
         database.skip_revisions(lost, revisions).map_err(start_error)?;
     }
-    if is_restored {
+    if is_restored && directory.lineage().tokens == Tokens::Drop {
         database.forget_access().map_err(start_error)?;
     }
     if accepts_loss {

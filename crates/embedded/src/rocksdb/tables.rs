@@ -58,8 +58,8 @@ impl Tables for RocksTables {
             Some(predecessor) => Arc::clone(&predecessor.resources),
             None => Arc::new(Resources::new(config.memory, TableFiles::of(directory.root())).map_err(open_error)?),
         };
-        // Clusters came after format 1.
-        let may_have_format_1 = directory.owner() == Owner::Node;
+        // Clusters and archives came after format 1.
+        let may_have_format_1 = directory.owner() == Owner::Node && !directory.is_restoring();
         if may_have_format_1 {
             format_1::prepare(path, directory, &resources)?;
         }

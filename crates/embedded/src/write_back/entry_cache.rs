@@ -47,6 +47,11 @@ pub(crate) struct KeyState {
 }
 
 impl KeyState {
+    /// The state of a key that is written to the storage engine without passing through the cache.
+    pub(crate) fn uncached(entry: Option<(Header, Value)>) -> Self {
+        Self { record: 0, entry: entry.map(|(header, value)| CachedEntry { header, value }) }
+    }
+
     /// Whether it is to leave the cache once the engine has it.
     pub(crate) fn is_passing(&self) -> bool {
         self.entry.as_ref().is_none_or(|cached| cached.value.len() > VALUE_BYTES_MAX)

@@ -46,7 +46,7 @@ impl Server {
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         let options = ClientOptions {
             token: self.token.clone().filter(|token| !token.is_empty()),
-            timeout: Duration::from_secs(self.timeout),
+            timeout: self.timeout(),
             ca_file: self.ca_file.clone(),
             // It is reached by its address, which its certificate may not have.
             certificate: Given::server_in_environment()
@@ -58,10 +58,14 @@ impl Server {
         Ok(Client::with_options(&self.url, &options).map_err(explain)?.with_retries(retries))
     }
 
+    pub(crate) const fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout)
+    }
+
     /// Where the server is the one beside this command: a client that asks it over TLS, with any certificate and without the token.
     pub(crate) fn unverified_beside(&self) -> Option<Client> {
         let beside = Given::server_in_environment().filter(|server| server.url == self.url)?;
-        Client::unverified(&beside.url.replacen("http://", "https://", 1), Duration::from_secs(self.timeout)).ok()
+        Client::unverified(&beside.url.replacen("http://", "https://", 1), self.timeout()).ok()
     }
 
     /// The certificates that are trusted besides those of this machine, where another store than a kvstore is asked.

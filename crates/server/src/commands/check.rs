@@ -1,7 +1,9 @@
 //! `kvstore check`: reads all that a data directory, a backup or an archive holds, and says what is damaged. It changes nothing.
 
+mod drill;
+mod report;
+
 use std::{
-    fmt::Display,
     io::{self, Write},
     path::{Path, PathBuf},
     time::Instant,
@@ -9,11 +11,12 @@ use std::{
 
 use clap::Args;
 use indicatif::HumanBytes;
-use kvstore_archive::{CheckedArchive, is_archive, time_text};
+use kvstore_archive::{CheckedArchive, is_archive};
 use kvstore_embedded::{CHECK_MEMORY_MB, check_database, check_embedded};
 use kvstore_objects::Place;
 use kvstore_storage::{BackupDir, CheckObserver, CheckProgress, Checked, Finding, OpenError};
 
+use self::report::{Observer, verdict};
 use super::{restore::place_of, wrong_directory};
 use crate::{
     archive,
@@ -22,7 +25,6 @@ use crate::{
     exit::Exit,
     terminal::{
         amount::{Amount, Items, Total},
-        escape::escape,
         output::{self, OutputArgs},
         progress::{Progress, Shown},
     },
@@ -46,6 +48,14 @@ pub(super) struct Check {
     #[arg(long, env = "KVSTORE_DATA_DIR", value_name = "DIR", required_unless_present = "dir")]
     data_dir: Option<PathBuf>,
 
+    /// Run a restore drill: restore the archive into a temporary directory, open and check the store, and report the age of its last write
+    #[arg(long)]
+    restore: bool,
+
+    /// The directory in which --restore creates its temporary directory. It needs space for the data [default: $TMPDIR or /tmp]
+    #[arg(long, value_name = "DIR", requires = "restore")]
+    temp_dir: Option<PathBuf>,
+
     /// How progress is shown on stderr
     #[arg(long, value_name = "FORM", default_value = "auto")]
     progress: Shown,
@@ -63,6 +73,12 @@ impl Check {
         let items = if is_archive { Items::Nothing } else { Items::Records };
         let progress = Progress::start(self.progress, items, Total::Items(0), Amount::default());
         let mut observer = Observer { progress, is_json: self.answer.is_json(), findings: 0, reached: Amount::default(), failed: None };
+        if self.restore {
+            if let Some(dir) = place.directory().filter(|_| !is_archive) {
+                return Err(wrong_directory::refusal(dir, "archive").into());
+            }
+            return block_on_many(drill::run(&place, self.temp_dir.as_deref(), observer, started));
+        }
         if is_archive {
             return block_on_many(check_archive(&place, observer, started));
         }
@@ -107,30 +123,15 @@ async fn check_archive(place: &Place, mut observer: Observer, started: Instant) 
     let CheckedArchive { read: CheckProgress { items, bytes, .. }, spans } = checked.map_err(Fatal::from)?;
     let (findings, seconds) = (observer.findings, started.elapsed().as_secs_f64());
     if observer.is_json {
-        let spans = spans.iter().map(|span| {
-            serde_json::json!({
-                "history": span.history.to_string(), "from": time_text(span.from.stamp), "to": time_text(span.to.stamp),
-                "from_revision": span.from.revision.0, "to_revision": span.to.revision.0,
-            })
-        });
         output::print_line(&serde_json::json!({
             "sound": findings == 0, "place": place.to_string(), "findings": findings, "objects": items, "bytes": bytes, "seconds": seconds,
-            "restorable": spans.collect::<Vec<_>>(),
+            "restorable": spans.iter().map(archive::span_json).collect::<Vec<_>>(),
         }))?;
     } else {
         spans.iter().try_for_each(|span| writeln!(io::stdout(), "restorable: {span}"))?;
         verdict(place, findings, &format!("{items} objects, {}, in {seconds:.1} s", HumanBytes(bytes)))?;
     }
     Ok(if findings == 0 { Exit::Ok } else { Exit::Damaged })
-}
-
-/// The last line for people.
-fn verdict(checked: &impl Display, findings: u64, read: &str) -> io::Result<()> {
-    match findings {
-        0 => writeln!(io::stdout(), "sound: {checked} ({read})"),
-        1 => writeln!(io::stdout(), "DAMAGED: {checked}, 1 finding ({read})"),
-        _ => writeln!(io::stdout(), "DAMAGED: {checked}, {findings} findings ({read})"),
-    }
 }
 
 /// A backup: first the checksums of its files, then what the files hold.
@@ -157,48 +158,4 @@ fn backup(dir: &Path, observer: &mut Observer) -> anyhow::Result<Checked> {
         observer.finding(Finding { place: "the backup".into(), key: None, what: fault.to_string() });
     }
     Ok(check_database(&backup.files(), CHECK_MEMORY_MB, observer))
-}
-
-/// Prints what is found when it is found.
-struct Observer {
-    progress: Progress,
-    is_json: bool,
-    findings: u64,
-    reached: Amount,
-    /// Nobody takes what is printed.
-    failed: Option<io::Error>,
-}
-
-impl Observer {
-    fn line(&mut self, line: &str) {
-        if let Err(error) = self.progress.teller().suspend(|| writeln!(io::stdout(), "{line}")) {
-            self.failed.get_or_insert(error);
-        }
-    }
-}
-
-impl CheckObserver for Observer {
-    fn finding(&mut self, Finding { place, key, what }: Finding) {
-        self.findings += 1;
-        let (place, what) = (escape(place.as_bytes()), escape(what.as_bytes()));
-        let key = key.map(|key| escape(&key));
-        if self.is_json {
-            self.line(&serde_json::json!({"finding": {"place": place, "key": key, "what": what}}).to_string());
-            return;
-        }
-        let key = key.map_or(String::new(), |key| format!(" \"{key}\""));
-        self.line(&format!("{place}{key}: {what}"));
-    }
-
-    fn note(&mut self, note: String) {
-        let note = escape(note.as_bytes());
-        let line = if self.is_json { serde_json::json!({"note": note}).to_string() } else { format!("note: {note}") };
-        self.line(&line);
-    }
-
-    fn progress(&mut self, progress: CheckProgress) {
-        self.reached = Amount { entries: progress.items, bytes: progress.bytes };
-        self.progress.set_total(Total::Items(progress.items_expected));
-        self.progress.at(self.reached);
-    }
 }

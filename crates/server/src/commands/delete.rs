@@ -1,7 +1,7 @@
 //! `kvstore delete`: remove a key, or all that begin with a text.
 
 use std::{
-    io::{self, BufRead, IsTerminal, Write},
+    io::{self, Write},
     time::Instant,
 };
 
@@ -19,6 +19,7 @@ use crate::{
     exit::Exit,
     terminal::{
         amount::{Amount, Items, Total},
+        confirm::confirm,
         output::{self, OutputArgs, counted},
         progress::{Progress, Shown},
     },
@@ -102,10 +103,6 @@ impl Delete {
 /// Asks whoever sits there.
 fn is_meant(total: u64, prefix: &str) -> anyhow::Result<bool> {
     let keys = counted(total, "key", "keys");
-    ensure!(io::stdin().is_terminal(), "{keys} would be deleted, and nobody is there to ask; say --yes if that is meant");
-    write!(io::stderr(), "delete {keys} with the prefix {prefix:?}? [y/N] ")?;
-    io::stderr().flush()?;
-    let mut answer = String::new();
-    io::stdin().lock().read_line(&mut answer)?;
-    Ok(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
+    let unattended = format!("{keys} would be deleted, and nobody is there to ask; say --yes if that is meant");
+    confirm(&format!("delete {keys} with the prefix {prefix:?}?"), &unattended)
 }

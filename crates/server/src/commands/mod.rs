@@ -1,6 +1,7 @@
 //! The command line: what the user typed, and one file per verb. It holds no logic of a store: verbs are calls of the client,
 //! and some of the data tier, on a directory that no server uses.
 
+mod archive;
 mod backup;
 mod batch;
 mod bench;
@@ -66,6 +67,7 @@ enum Verb {
     Backup(backup::Backup),
     Restore(restore::Restore),
     Check(check::Check),
+    Archive(archive::Archive),
     #[command(after_help = exit::CLIENT_HELP)]
     Token(token::Token),
     #[command(after_help = exit::CLUSTER_HELP)]
@@ -85,7 +87,7 @@ enum Verb {
 
 /// Whether the answer was asked for as JSON: an error is then told as JSON too.
 pub(crate) fn wants_json(matches: &ArgMatches) -> bool {
-    let Some((_, verb)) = matches.subcommand() else { return false };
+    let Some((_, verb)) = matches.subcommand_matches("archive").unwrap_or(matches).subcommand() else { return false };
     let form = verb.try_get_raw("output").ok().flatten().and_then(|mut forms| forms.next());
     form.is_some_and(|form| form == "json") || verb.try_get_one::<bool>("json").is_ok_and(|json| json == Some(&true))
 }
@@ -94,12 +96,13 @@ pub(crate) fn wants_json(matches: &ArgMatches) -> bool {
 /// environment describes is the one that is asked.
 pub(crate) fn command() -> Command {
     let beside = Given::server_in_environment().map(|server| server.url.as_str());
-    Cli::command().mut_subcommands(|verb| {
+    let adapt = |verb: Command| {
         verb.mut_args(|argument| match beside {
             Some(url) if argument.get_id() == "url" => settings::without_unset_variable(argument).default_value(url),
             _ => settings::without_unset_variable(argument),
         })
-    })
+    };
+    Cli::command().mut_subcommands(|verb| if verb.get_name() == "archive" { verb.mut_subcommands(adapt) } else { adapt(verb) })
 }
 
 /// Does what was typed.
@@ -127,6 +130,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
         Verb::Restore(verb) => verb.run(),
         Verb::Doctor(verb) => block_on(verb.run()),
         Verb::Check(verb) => verb.run(),
+        Verb::Archive(verb) => verb.run(),
         Verb::Cluster(verb) => verb.run(),
         Verb::Migrate(verb) => verb.run(),
         Verb::Config(verb) => verb.run(),

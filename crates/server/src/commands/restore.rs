@@ -5,14 +5,18 @@ use std::{
     io::{self, Write},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::ensure;
 use clap::Args;
 use indicatif::HumanBytes;
-use kvstore_archive::{ArchiveError, HistoryId, Moment, Wanted, is_archive, time_text};
-use kvstore_embedded::{begin_restore, holds_store, restore_embedded};
+use kvstore_archive::{ArchiveError, HistoryId, Moment, Wanted, is_archive, shell_word, time_text, writes_after};
+use kvstore_embedded::{
+    ArchiveRestore, Restored, Tables, Tokens, archive_names, begin_restore, holds_store, last_record, restore_embedded,
+};
 use kvstore_objects::Place;
+use kvstore_service::count_tokens;
 use kvstore_storage::{BackupDir, Clock as _, SystemClock};
 use rustix::process::geteuid;
 use serde_json::json;
@@ -27,14 +31,17 @@ use crate::{
     terminal::{
         amount::{Amount, Items, Total},
         escape::escape_for_terminal,
-        output::{self, OutputArgs},
+        output::{self, OutputArgs, counted},
         progress::{Progress, Shown},
     },
 };
 
-const HELP: &str = "Exit codes: 0 done; 2 wrong usage, a moment that the archive does not have, or the object storage refused; 3 a directory \
+const HELP: &str = "Exit codes: 0 done; 2 wrong usage, a moment that the archive does not have, a stale data directory with --if-new, or the object storage refused; 3 a directory \
 can't be used: it holds something, is full, or is no backup or archive that this version reads; 4 the backup or the archive is damaged; 7 the \
 object storage can't be reached; 130 a signal cut it short.";
+
+/// `--if-new` waits this long for the archive when it checks an existing store. An outage must not prevent a server from starting.
+const STALENESS_CHECK_MAX: Duration = Duration::from_secs(15);
 
 /// Make a data directory from a backup or an archive
 ///
@@ -54,13 +61,17 @@ pub(super) struct Restore {
     #[arg(long, value_name = "TIME|REVISION")]
     at: Option<Moment>,
 
-    /// Of an archive that has several: the history to follow, as `kvstore check` names it [default: the newest]
+    /// Of an archive that has several: the history to follow, as `kvstore archive status` shows it [default: the newest]
     #[arg(long, value_name = "ID")]
     history: Option<HistoryId>,
 
-    /// Do nothing where the data directory has a store, or the archive's place is empty: for the start of a container
+    /// Do nothing if the data directory already contains a store or the archive is empty, but fail if the archive is ahead of that store
     #[arg(long)]
     if_new: bool,
+
+    /// Keep the API tokens, so that applications need no new secrets. Tokens that were revoked after the restored point become valid again
+    #[arg(long)]
+    keep_tokens: bool,
 
     /// How progress is shown on stderr
     #[arg(long, value_name = "FORM", default_value = "auto")]
@@ -80,7 +91,7 @@ impl Restore {
         keep_files_private();
         let place = place_of(&self.from)?;
         if self.if_new && holds_store(&self.data_dir) {
-            return self.skipped(&format!("{} has a store", self.data_dir.display()));
+            return block_on_many(self.keep_existing(&place));
         }
         check_place(&self.data_dir)?;
         let names_moment = self.at.is_some() || self.history.is_some();
@@ -97,12 +108,35 @@ impl Restore {
         }
     }
 
+    const fn tokens(&self) -> Tokens {
+        if self.keep_tokens { Tokens::Keep } else { Tokens::Drop }
+    }
+
+    /// Accepts the existing store unless the archive shows that it is stale.
+    async fn keep_existing(&self, place: &Place) -> anyhow::Result<Exit> {
+        let dir = self.data_dir.display();
+        let end = last_record(&self.data_dir).filter(|_| place.directory().is_none_or(is_archive));
+        if let Some((end, store)) = end.zip(archive_names(&self.data_dir).first()) {
+            let comparison = async { anyhow::Ok(writes_after(&archive::to_read(place)?, store, end).await?) };
+            match tokio::time::timeout(STALENESS_CHECK_MAX, comparison).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(missing) => missing.map_or(Ok(()), |missing| {
+                    Err(anyhow::anyhow!(
+                        "{dir} is stale, because it does not contain {missing} in {place}. Move the directory away and run this command \
+                         again. To continue without those writes instead, start `kvstore serve` without running this command"
+                    ))
+                })?,
+                Err(error) => warn(&format!("{dir} could not be compared with the archive: {error}"))?,
+            }
+        }
+        self.skipped(&format!("{dir} has a store"))
+    }
+
     fn backup(&self) -> anyhow::Result<Exit> {
         let backup = BackupDir::open(&self.from).map_err(Fatal::from)?;
         let (files, bytes) = (backup.manifest().files.len(), backup.manifest().bytes());
         let mut progress = Progress::start(self.progress, Items::Nothing, Total::Bytes(bytes), Amount::default());
         let mut copied = Amount::default();
-        let restored = restore_embedded(&backup, &self.data_dir, &mut |bytes| {
+        let restored = restore_embedded(&backup, &self.data_dir, self.tokens(), &mut |bytes| {
             copied.bytes += bytes;
             progress.at(copied);
         });
@@ -110,47 +144,36 @@ impl Restore {
         let restored = restored.map_err(Fatal::from)?;
         let revision = restored.position.revision;
         let what = format!("revision {revision} ({files} files, {})", HumanBytes(bytes));
-        self.done(&what, json!({"revision": revision.0, "files": files, "bytes": bytes}), &restored.identity, &backup.manifest().identity)
+        self.done(&what, json!({"revision": revision.0, "files": files, "bytes": bytes}), &restored, &backup.manifest().identity, None)
     }
 
     async fn archive(&self, place: &Place) -> anyhow::Result<Exit> {
-        let archive = archive::to_read(place)?;
-        let wanted = (Wanted { at: self.at, history: self.history }, SystemClock::default().wall());
         let mut progress = Progress::start(self.progress, Items::Nothing, Total::Unknown, Amount::default());
-        let mut copied = Amount::default();
-        let open = || anyhow::Ok(begin_restore(&self.data_dir).map_err(Fatal::from)?);
-        let restored = kvstore_archive::restore(&archive, wanted, open, &mut |reached| {
-            copied.bytes = reached.bytes;
-            progress.set_total(Total::Bytes(reached.bytes_expected));
-            progress.at(copied);
-        })
-        .await;
-        progress.end(copied);
-        let restored = match restored.map_err(anyhow::Error::downcast) {
-            Ok(restored) => restored,
-            Err(Ok(ArchiveError::Empty(place))) if self.if_new => return self.skipped(&format!("{place} holds no archive yet")),
-            Err(Ok(error)) => return Err(Fatal::from(error).into()),
-            Err(Err(error)) => return Err(error),
+        let downloaded = match download(place, Wanted { at: self.at, history: self.history }, &self.data_dir, &mut progress).await? {
+            Err(ArchiveError::Empty(place)) if self.if_new => return self.skipped(&format!("{place} holds no archive yet")),
+            downloaded => downloaded.map_err(Fatal::from)?,
         };
-        let kvstore_archive::Restored { sink, store, history, record, position, is_end, files, records, bytes, faults } = restored;
-        let identity = sink.finish(&store, record, position).map_err(Fatal::from)?;
+        let kvstore_archive::Restored { sink, history, point, missing, files, records, bytes, faults } = downloaded;
+        let restored = sink.finish(&point, self.tokens()).map_err(Fatal::from)?;
         for fault in faults {
-            writeln!(io::stderr(), "warning: {}; the restore did without it, and lacks nothing", escape_for_terminal(&fault))?;
+            warn(&format!("{fault}; the restore did without it, and lacks nothing"))?;
         }
-        let (revision, time) = (position.revision, time_text(position.stamp));
+        for missing in missing {
+            warn(&format!("the restored store does not contain {missing}; to restore that history instead, use --history"))?;
+        }
+        let (revision, time) = (point.position.revision, time_text(point.position.stamp));
         match self.at {
-            Some(Moment::Time(at)) if is_end && at > position.stamp => writeln!(
-                io::stderr(),
-                "warning: the archive ends at {time}, before --at; if the store was written after that, those writes are missing"
-            )?,
+            Some(Moment::Time(at)) if point.abandoned.is_none() && at > point.position.stamp => {
+                warn(&format!("the archive ends at {time}, before --at; if the store was written after that, those writes are missing"))?;
+            }
             Some(Moment::Revision(at)) if at != revision => {
-                writeln!(io::stderr(), "warning: no state ends with revision {at}, so the last one before it was restored")?
+                warn(&format!("no state ends with revision {at}, so the last one before it was restored"))?;
             }
             _ => {}
         }
         let what = format!("revision {revision} of {time} ({files} files and {records} records of log, {})", HumanBytes(bytes));
         let facts = json!({"revision": revision.0, "files": files, "bytes": bytes, "records": records, "time": time, "history": history.to_string()});
-        self.done(&what, facts, &identity, &store)
+        self.done(&what, facts, &restored, &point.store, Some(place))
     }
 
     fn skipped(&self, reason: &str) -> anyhow::Result<Exit> {
@@ -163,14 +186,27 @@ impl Restore {
     }
 
     /// Says what was restored: in words, or by the members of a JSON object.
-    fn done(&self, what: &str, mut facts: serde_json::Value, identity: &str, made_from: &str) -> anyhow::Result<Exit> {
-        let dir = self.data_dir.display();
+    fn done(
+        &self,
+        what: &str,
+        mut facts: serde_json::Value,
+        restored: &Restored,
+        made_from: &str,
+        archive: Option<&Place>,
+    ) -> anyhow::Result<Exit> {
+        let (dir, identity) = (self.data_dir.display(), &restored.identity);
+        let tokens = restored.access_document.as_deref().filter(|_| !self.keep_tokens).map_or(Some(0), count_tokens);
+        if tokens != Some(0) {
+            let dropped = tokens.map_or("the API tokens were".into(), |count| counted(count as u64, "API token was", "API tokens were"));
+            warn(&format!("{dropped} dropped; to keep the existing tokens valid, restore again with --keep-tokens"))?;
+        }
         if let Some(members) = facts.as_object_mut().filter(|_| self.answer.is_json()) {
             let more = [
                 ("directory", json!(dir.to_string())),
                 ("identity", json!(identity)),
                 ("made_from", json!(made_from)),
                 ("restored", json!(true)),
+                ("tokens_dropped", json!(tokens)),
             ];
             members.extend(more.map(|(name, value)| (name.to_owned(), value)));
             output::print_line(&facts)?;
@@ -179,12 +215,39 @@ impl Restore {
         writeln!(io::stdout(), "restored {what} into {dir}")?;
         writeln!(io::stdout(), "it is a store of its own, {identity}, made from {made_from}")?;
         if fs::metadata(&self.data_dir)?.uid() == geteuid().as_raw() {
-            writeln!(io::stdout(), "start it with: kvstore serve --data-dir {dir}")?;
+            let archive = archive.map(|location| format!(" --archive {}", shell_word(&location.to_string()))).unwrap_or_default();
+            writeln!(io::stdout(), "start it with: kvstore serve --data-dir {}{archive}", shell_word(&dir.to_string()))?;
         } else {
             writeln!(io::stdout(), "it belongs to the owner of that directory: start it as that user, or with: systemctl start kvstore")?;
         }
+        if archive.is_some() {
+            writeln!(io::stderr(), "note: if the original server is still running, stop it first, or start this copy without --archive")?;
+        }
         Ok(Exit::Ok)
     }
+}
+
+/// Downloads a state of an archive into a data directory, which the caller must finish. The inner error comes from the archive.
+pub(super) async fn download(
+    location: &Place,
+    wanted: Wanted,
+    data_dir: &Path,
+    progress: &mut Progress,
+) -> anyhow::Result<Result<kvstore_archive::Restored<ArchiveRestore<impl Tables + use<>>>, ArchiveError>> {
+    let (archive, mut copied) = (archive::to_read(location)?, Amount::default());
+    let open = || anyhow::Ok(begin_restore(data_dir).map_err(Fatal::from)?);
+    let restored = kvstore_archive::restore(&archive, (wanted, SystemClock::default().wall()), open, &mut |reached| {
+        copied.bytes = reached.bytes;
+        progress.set_total(Total::Bytes(reached.bytes_expected));
+        progress.at(copied);
+    })
+    .await;
+    progress.end(copied);
+    restored.map_or_else(|error| error.downcast().map(Err), |restored| Ok(Ok(restored)))
+}
+
+fn warn(message: &str) -> io::Result<()> {
+    writeln!(io::stderr(), "warning: {}", escape_for_terminal(message))
 }
 
 /// Whether a directory has nothing but what a file system or a first start leaves. One that is not there has nothing.

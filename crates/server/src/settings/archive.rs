@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use kvstore_objects::{Access, Place};
-use kvstore_types::limits::{ARCHIVE_EVERY_SECONDS_DEFAULT, ARCHIVE_KEEP_SECONDS_DEFAULT};
+use kvstore_types::limits::ARCHIVE_EVERY_SECONDS_DEFAULT;
 
 use super::{Settings, Storage};
 
@@ -19,9 +19,9 @@ impl Settings {
         Duration::from_secs(self.archive_every.unwrap_or(ARCHIVE_EVERY_SECONDS_DEFAULT))
     }
 
-    /// How far back every moment can be restored.
-    pub(crate) fn archive_keep(&self) -> Duration {
-        Duration::from_secs(self.archive_keep.unwrap_or(ARCHIVE_KEEP_SECONDS_DEFAULT))
+    /// The retention period, if one was specified.
+    pub(crate) fn archive_keep(&self) -> Option<Duration> {
+        self.archive_keep.map(Duration::from_secs)
     }
 
     pub(super) fn check_archive(&self) -> anyhow::Result<()> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod amount;
 pub(crate) mod bar;
+pub(crate) mod confirm;
 pub(crate) mod escape;
 pub(crate) mod output;
 pub(crate) mod progress;

@@ -20,7 +20,6 @@ mod figures;
 mod log_reader;
 pub(crate) mod mark;
 mod reader;
-mod rebuilt;
 mod record;
 mod recovery;
 mod segment;
@@ -47,7 +46,6 @@ pub(crate) use self::{
     figures::LogFigures,
     log_reader::{LogOffset, LogReader, Records},
     reader::Record,
-    rebuilt::RebuiltLog,
     record::RecordId,
     recovery::Recovery,
 };

@@ -2,7 +2,10 @@
 
 mod bad_input;
 mod cluster;
+mod divergence;
 mod lost_machine;
+mod operator;
+mod recovery;
 
 use std::{
     fs,
@@ -94,6 +97,25 @@ fn health(server: &Server) -> Value {
 #[track_caller]
 pub(crate) fn caught_up(server: &Server) {
     eventually("the archive has all", || health(server).get("behind_seconds").is_some_and(|behind| behind == 0));
+}
+
+/// Waits until the archive's problem in health contains this text, and returns the whole problem.
+#[track_caller]
+fn problem_with(server: &Server, part: &str) -> String {
+    let mut problem = String::new();
+    eventually(part, || {
+        problem = health(server).get("problem").and_then(Value::as_str).unwrap_or_default().to_owned();
+        problem.contains(part)
+    });
+    problem
+}
+
+/// Runs the first `kvstore` command in a message that starts with these words, after replacing its placeholder.
+fn run_suggested(message: &str, start: &str, new_dir: &str, more: &[&str]) -> Output {
+    let command =
+        message.split('`').find_map(|part| part.strip_prefix("kvstore ").filter(|rest| rest.starts_with(start))).expect("a command");
+    let command = command.replace("NEW_DIR", new_dir);
+    run(kvstore(&[&command.split(' ').collect::<Vec<_>>(), more].concat()), b"")
 }
 
 fn entries(server: &Server) -> String {

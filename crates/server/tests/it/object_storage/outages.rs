@@ -7,6 +7,7 @@ use std::{
 };
 
 use kvstore_testkit::{Answer, Treatment, wait_until};
+use rustix::process::Signal;
 
 use super::bucket::{Bucket, archive, expect_said, put, until_archived, until_problem};
 use crate::running::{DEADLINE, Server, eventually, expect_exit};
@@ -97,4 +98,40 @@ fn what_a_rule_has_deleted_by_age_fails_check_and_restore_until_the_server_has_r
     let server = Server::start_command(bucket.serve_command("data"));
     eventually("a new snapshot is whole", || archive(&server, "restorable_since").is_string());
     assert_eq!(bucket.restored_keys(), ["new", "old"]);
+}
+
+#[test]
+fn an_emptied_bucket_is_reported_and_receives_a_new_snapshot() {
+    let bucket = Bucket::new();
+    let empty = || bucket.names("").iter().for_each(|name| bucket.moto.delete(&bucket.name, name).expect("deleted"));
+    let is_repaired = |server: &Server| {
+        until_problem(server, "were deleted from the archive");
+        eventually("the archive is complete again", || archive(server, "behind_seconds") == 0 && !bucket.names("/snapshots/").is_empty());
+        assert_eq!(archive(server, "problem_kinds"), serde_json::json!(["objects_lost"]));
+        assert_eq!(bucket.restored_keys(), ["after", "before"]);
+    };
+    let server = bucket.serve("data");
+    put(&server, "before");
+    until_archived(&server);
+    empty();
+    put(&server, "after");
+    is_repaired(&server);
+
+    server.stop();
+    empty();
+    is_repaired(&Server::start_command(bucket.serve_command("data")));
+}
+
+#[test]
+fn a_shutdown_that_leaves_writes_unarchived_exits_with_9() {
+    let bucket = Bucket::new();
+    bucket.serve("data").stop();
+    let mut command = bucket.serve_command("data");
+    command.env("KVSTORE_DRAIN_MS", "200");
+    let mut server = Server::start_command(command);
+    bucket.proxy.treat_all(Treatment::Answer(Answer::full()));
+    put(&server, "unarchived");
+    eventually("the metric is set", || server.http_get("/metrics").contains("kvstore_archive_problem{kind=\"upload\"} 1\n"));
+    server.signal(Signal::TERM);
+    assert_eq!(server.wait().code(), Some(9), "{}", server.said());
 }

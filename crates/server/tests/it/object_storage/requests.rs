@@ -1,15 +1,12 @@
 //! The requests of a server, which are its bill; and the lines that the archive's page begins with.
 
-use std::{
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::path::Path;
 
 use super::bucket::{Bucket, keys, put, until_archived};
 use crate::running::{Server, eventually, expect_exit, run};
 
 #[test]
-fn the_log_is_uploaded_without_a_listing_a_quiet_store_sends_nothing_and_a_restore_reads_all_pages() {
+fn each_write_is_one_upload_verification_downloads_nothing_and_a_restore_reads_all_pages() {
     let bucket = Bucket::new();
     // Listings follow a snapshot, so this is the start after it.
     bucket.serve("data").stop();
@@ -20,12 +17,13 @@ fn the_log_is_uploaded_without_a_listing_a_quiet_store_sends_nothing_and_a_resto
         put(&server, key);
         until_archived(&server);
     }
-    // Nothing is waited for but time: five intervals without a write.
-    let quiet_since = Instant::now();
-    eventually("five intervals have passed", || quiet_since.elapsed() > Duration::from_secs(5));
+    eventually("the archive is verified", || {
+        bucket.proxy.requests().iter().skip(before).any(|request| request.target.contains("start-after"))
+    });
     server.stop();
 
-    let requests = bucket.proxy.requests().split_off(before);
+    let mut requests = bucket.proxy.requests().split_off(before);
+    requests.retain(|request| request.method != "HEAD" && !request.is_list());
     assert!(requests.iter().all(|request| request.method == "PUT" && request.target.contains("/log/")), "{requests:?}");
     assert_eq!(requests.len(), written.len(), "{requests:?}");
 

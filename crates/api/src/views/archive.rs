@@ -1,0 +1,29 @@
+//! `POST /archive/snapshot/`: starts a snapshot of the continuous archive.
+
+use axum::extract::Request;
+use http::StatusCode;
+
+use crate::{
+    problem::Problem,
+    request::query::Query,
+    response::{Response, headers},
+    state::Api,
+};
+
+/// Take an archive snapshot
+///
+/// Starts a snapshot in the background. The snapshot is complete when `archive.snapshot_requested` in the health response is false again
+/// and `archive.last_snapshot_at` has changed. This operation requires the `admin` permission. In a cluster, send it to the leader.
+#[utoipa::path(
+    post,
+    path = "/kv-store/v1/archive/snapshot/",
+    tag = "operation",
+    responses((status = 202, description = "The snapshot has been scheduled")),
+)]
+pub(crate) async fn snapshot_archive(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &[])?;
+    api.service.request_archive_snapshot()?;
+    let mut response = headers::no_content();
+    *response.status_mut() = StatusCode::ACCEPTED;
+    Ok(response)
+}

@@ -1,0 +1,67 @@
+//! Describes what the last scan found, in a form that a few cheap requests can verify.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use kvstore_storage::RecordId;
+
+use crate::{history::History, object::Object, scan::Scan};
+
+#[derive(Default)]
+pub(super) struct Expected {
+    /// The newest usable manifest, its oldest file, and the first log object after it. A rule that deletes by age removes these first.
+    pub(super) required: Vec<String>,
+    /// The last object of each history with writes that this store lacks. It disappears when an operator discards that history.
+    pub(super) diverged: Vec<String>,
+    pub(super) stores: HashSet<Arc<str>>,
+    /// The first record of the newest log object of this store that has been verified.
+    pub(super) log_from: u64,
+    /// The other store that was written last, which is usually the origin of a restored store, and its next record.
+    pub(super) other_log: Option<(Arc<str>, u64)>,
+    /// The last record of each run.
+    run_ends: HashMap<u64, u64>,
+}
+
+impl Expected {
+    /// `own` is the history that contains `record`, with the newest usable snapshot before that record.
+    pub(super) fn of(
+        scan: &Scan,
+        store: &Arc<str>,
+        own: Option<(&History<'_>, Option<&Object>)>,
+        record: RecordId,
+        diverged: Vec<String>,
+    ) -> Self {
+        let mut required = Vec::new();
+        if let Some((history, Some(snapshot))) = own {
+            let files = scan.manifest(snapshot).into_iter().flat_map(|manifest| &manifest.files);
+            let oldest_file = files.min_by_key(|file| scan.files.by_hash.get(&file.blake3).map(|stored| stored.written));
+            let first_log =
+                history.objects().find(|object| object.is_log() && object.count == 1 && object.last.number > snapshot.last.number);
+            required.extend(
+                [Some(snapshot.to_string()), oldest_file.map(|file| file.path()), first_log.map(Object::to_string)].into_iter().flatten(),
+            );
+        }
+        let mut run_ends = HashMap::new();
+        for object in &scan.objects {
+            let end = run_ends.entry(object.last.run).or_default();
+            *end = object.last.number.max(*end);
+        }
+        let last_log = scan.objects.iter().find(|object| object.store == *store && object.is_log() && object.has(record));
+        let other = scan.objects.iter().filter(|object| object.store != *store).max_by_key(|object| (object.written, object.last.number));
+        Self {
+            required,
+            diverged,
+            stores: scan.objects.iter().map(|object| &object.store).chain([store]).cloned().collect(),
+            log_from: last_log.map_or(record.number + 1, Object::first),
+            other_log: other.map(|object| (Arc::clone(&object.store), object.last.number + 1)),
+            run_ends,
+        }
+    }
+
+    /// Whether an object contains records that were not in the archive at the last scan.
+    pub(super) fn is_new(&self, object: &Object) -> bool {
+        self.run_ends.get(&object.last.run).is_none_or(|end| object.last.number > *end)
+    }
+}

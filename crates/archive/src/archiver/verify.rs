@@ -1,0 +1,131 @@
+//! Regularly verifies that the archive still contains what health claims, and that no other server writes to it.
+//!
+//! A verification compares the archive with the last scan, using at most three listings of one page and a few HEAD requests. If anything
+//! differs, a full scan determines what happened. This task runs alongside snapshots, because a snapshot can take a long time.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kvstore_storage::ArchiveRole;
+
+use super::{
+    assess::{Retention, rescan},
+    backoff::Backoff,
+    context::Context,
+    expected::Expected,
+};
+use crate::{
+    archive::LABEL,
+    error::ArchiveError,
+    history::minus,
+    limits::{OVERLAP_WINDOW, SCAN_INTERVAL_MAX, VERIFY_EVERY_UPLOADS, VERIFY_INTERVAL, VERIFY_INTERVAL_IDLE},
+};
+
+/// How the archive differs from the last scan, in ascending order of urgency.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Change {
+    None,
+    /// Another server has uploaded something.
+    OtherWriter,
+    ObjectMissing,
+    LabelMissing,
+}
+
+/// Runs until it is dropped.
+pub(super) async fn keep_verifying(context: &Context, store: &Arc<str>) {
+    let clock = &context.options.clock;
+    let busy_interval = context.options.every.saturating_mul(VERIFY_EVERY_UPLOADS).min(VERIFY_INTERVAL);
+    let (began, mut verified_record) = (clock.now(), context.status.lock().archived);
+    let (mut verified_at, mut watched_at, mut backoff) = (began, began, Backoff::default());
+    // A server that keeps writing here must not cause a full scan at every verification, so the wait between such scans doubles.
+    let (mut scanned_at, mut scan_wait) = (began, Duration::ZERO);
+    loop {
+        context.tick().await;
+        let now = clock.now();
+        let (archived, is_diverged) = {
+            let status = context.status.lock();
+            (status.archived, status.missing_writes.is_some())
+        };
+        let interval = if archived == verified_record { VERIFY_INTERVAL_IDLE } else { busy_interval };
+        let is_complete = backoff.failures() > 0 || minus(now, interval) >= verified_at;
+        let is_watching = (is_diverged || minus(now, OVERLAP_WINDOW) < began) && minus(now, VERIFY_INTERVAL) >= watched_at;
+        let may_run = backoff.is_over(context) && !context.finish.is_cancelled() && context.source.role() == ArchiveRole::Leader;
+        if !may_run || !(is_complete || is_watching) {
+            continue;
+        }
+        let verified = async {
+            match compare(context, store, is_complete).await? {
+                Change::None => scan_wait = Duration::ZERO,
+                Change::OtherWriter if minus(now, scan_wait) < scanned_at => {}
+                Change::OtherWriter => {
+                    rescan(context, store, Retention::Skip).await?;
+                    (scanned_at, scan_wait) = (now, (scan_wait * 2).clamp(busy_interval, SCAN_INTERVAL_MAX));
+                }
+                Change::ObjectMissing => rescan(context, store, Retention::Skip).await?,
+                Change::LabelMissing => {
+                    context.status.lock().report_deletion();
+                    rescan(context, store, Retention::Skip).await?;
+                    context.archive.put(LABEL.into(), Bytes::new()).await?;
+                }
+            }
+            Ok::<(), ArchiveError>(())
+        };
+        let problem = verified.await.err().map(|error| error.to_string());
+        if let Some(error) = &problem {
+            if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
+                tracing::error!(%error, next_try_in_seconds, "the archive could not be verified");
+            }
+        } else {
+            (watched_at, backoff) = (now, Backoff::default());
+            if is_complete {
+                (verified_at, verified_record) = (now, archived);
+            }
+        }
+        context.status.lock().verification_problem = problem;
+    }
+}
+
+/// Without `is_complete`, this only looks for other writers and for discarded histories.
+async fn compare(context: &Context, store: &Arc<str>, is_complete: bool) -> Result<Change, ArchiveError> {
+    let (archive, mut expected) = (&context.archive, context.expected.lock().await);
+    let mut has_other_writer = false;
+    if is_complete {
+        let top_level = archive.list_top_level().await?;
+        if !top_level.has_label {
+            return Ok(Change::LabelMissing);
+        }
+        has_other_writer = top_level.stores.iter().any(|store| !expected.stores.contains(store.as_str()));
+    }
+    for path in expected.required.iter().filter(|_| is_complete).chain(&expected.diverged) {
+        if !archive.exists(path).await? {
+            return Ok(Change::ObjectMissing);
+        }
+    }
+    if let Some((other, next_record)) = &expected.other_log {
+        has_other_writer |= archive.list_log_from(other, *next_record).await?.iter().any(|object| expected.is_new(object));
+    }
+    let change = compare_own_log(context, store, &mut expected).await?;
+    Ok(change.max(if has_other_writer { Change::OtherWriter } else { Change::None }))
+}
+
+/// Follows the log back from the last archived record to the last verified object. Any other new object belongs to another server.
+async fn compare_own_log(context: &Context, store: &Arc<str>, expected: &mut Expected) -> Result<Change, ArchiveError> {
+    let mut needed = context.status.lock().archived.unwrap_or_default();
+    let (mut change, mut newest) = (Change::None, None);
+    for object in context.archive.list_log_from(store, expected.log_from).await?.iter().rev() {
+        if object.has(needed) {
+            needed = object.before().unwrap_or_default();
+            newest.get_or_insert(object.first());
+        } else if expected.is_new(object) && !context.is_local(object.last) {
+            change = Change::OtherWriter;
+        }
+    }
+    if needed.number >= expected.log_from {
+        return Ok(Change::ObjectMissing);
+    }
+    // The other server's objects must stay within the listed range until a scan has examined them.
+    if change == Change::None {
+        expected.log_from = newest.unwrap_or(expected.log_from);
+    }
+    Ok(change)
+}

@@ -1,0 +1,101 @@
+//! Deletes one history from an archive at an operator's request. Everything that another history needs is kept.
+
+use std::{cmp::Reverse, collections::HashSet, ptr};
+
+use kvstore_types::{Revision, Timestamp};
+
+use crate::{
+    archive::Archive,
+    divergence::Ancestry,
+    error::ArchiveError,
+    history::{History, HistoryId, histories},
+    log_object,
+    object::Object,
+    scan::Scan,
+};
+
+/// A planned deletion, which the operator can inspect before it is applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Discard {
+    pub history: HistoryId,
+    /// The first and last revision that no other history contains, if there are any.
+    pub revisions: Option<(Revision, Revision)>,
+    /// When the history last received an upload.
+    pub last_upload: Timestamp,
+    /// The objects that belong only to this history.
+    exclusive: Vec<Object>,
+    /// Log objects in which another history branches off, each with the last record that is still needed.
+    shared: Vec<(Object, u64)>,
+}
+
+impl Discard {
+    /// Plans the deletion of a history without changing anything.
+    ///
+    /// # Errors
+    /// The object store fails, the history does not exist, or no other history can be restored.
+    pub async fn plan(archive: &Archive, id: HistoryId) -> Result<Self, ArchiveError> {
+        Self::from_scan(archive, &Scan::read(archive, archive.list().await?).await?, id).await
+    }
+
+    /// Deletes the history and returns the number of deleted objects.
+    ///
+    /// # Errors
+    /// The object store fails, or the history has changed since the plan was made.
+    pub async fn apply(self, archive: &Archive) -> Result<usize, ArchiveError> {
+        let scan = Scan::read(archive, archive.list().await?).await?;
+        if Self::from_scan(archive, &scan, self.history).await? != self {
+            let reason = format!("history {} has changed, so a server is still writing to it. Stop that server first", self.history);
+            return Err(ArchiveError::Refused(reason));
+        }
+        for (object, last) in &self.shared {
+            store_prefix(archive, object, *last).await?;
+        }
+        // Deleting the newest records first leaves a shorter history, not a broken one, if the command is interrupted.
+        let mut objects: Vec<_> = self.exclusive.iter().chain(self.shared.iter().map(|(object, _)| object)).collect();
+        objects.sort_by_key(|object| Reverse(object.last.number));
+        scan.delete(archive, &objects, Timestamp::ZERO).await
+    }
+
+    async fn from_scan(archive: &Archive, scan: &Scan, id: HistoryId) -> Result<Self, ArchiveError> {
+        let (histories, location) = (histories(&scan.objects), archive.place());
+        let (target, others): (Vec<&History<'_>>, Vec<_>) = histories.iter().partition(|history| history.id() == id);
+        let Some(target) = target.first() else {
+            return Err(ArchiveError::Refused(format!(
+                "{location} has no history {id}. Run `kvstore archive status` to list its histories"
+            )));
+        };
+        if others.iter().all(|other| scan.restorable(other).is_empty()) {
+            return Err(ArchiveError::Refused(format!(
+                "history {id} is the only restorable history in {location}, so it was not discarded. If a server reports that it lacks writes \
+                 of this history, write any key to that server first, which gives the server a separate history"
+            )));
+        }
+        let kept: HashSet<_> = others.iter().flat_map(|other| other.objects()).map(ptr::from_ref).collect();
+        let (shared, exclusive): (Vec<_>, Vec<_>) = target.objects().partition(|object| kept.contains(&ptr::from_ref(*object)));
+        let needed_until = |object: &Object| others.iter().map(|other| other.last_of(object).number).max().unwrap_or_default();
+        let shared = shared.into_iter().filter(|object| needed_until(object) < object.last.number);
+        let mut missing = Vec::new();
+        for other in &others {
+            missing.push(Ancestry { history: Some(other), record: u64::MAX, abandoned: &[] }.lacks(archive, target).await?);
+        }
+        let first =
+            missing.into_iter().map(|missing| Some(missing?.first)).collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max());
+        Ok(Self {
+            history: id,
+            revisions: first.map(|first| (first, target.end.position.revision)),
+            last_upload: target.written,
+            exclusive: exclusive.into_iter().cloned().collect(),
+            shared: shared.map(|object| (object.clone(), needed_until(object))).collect(),
+        })
+    }
+}
+
+/// Stores the records of a log object up to `last` as a new object.
+async fn store_prefix(archive: &Archive, object: &Object, last: u64) -> Result<(), ArchiveError> {
+    let mut records = archive.read_log(object).await?;
+    records.retain(|record| record.id.number <= last);
+    let before = (object.before().unwrap_or_default(), object.lowest());
+    let Some((prefix, contents)) = log_object::encode(&object.store, before, records)? else { return Ok(()) };
+    archive.put(prefix.to_string(), contents.into()).await
+}

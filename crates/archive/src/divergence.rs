@@ -1,0 +1,92 @@
+//! Finds archived writes that a store lacks.
+//!
+//! This happens if a server starts on a stale volume, or if another server keeps writing after the store was copied or restored. kvstore
+//! never chooses between the two histories. It reports the writes and keeps them until an operator discards them.
+
+use std::fmt;
+
+use kvstore_storage::RecordId;
+use kvstore_types::Revision;
+
+use crate::{
+    archive::Archive,
+    error::ArchiveError,
+    history::{History, HistoryId, histories},
+    object::Object,
+};
+
+/// The writes of another history that a store does not contain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MissingWrites {
+    pub history: HistoryId,
+    pub first: Revision,
+    pub last: Revision,
+}
+
+impl fmt::Display for MissingWrites {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "revisions {} to {} of history {}", self.first, self.last, self.history)
+    }
+}
+
+/// The part of an archive that a store contains.
+pub(crate) struct Ancestry<'a> {
+    /// A history that contains the store's last archived record. It may continue past that record.
+    pub(crate) history: Option<&'a History<'a>>,
+    /// The number of that record.
+    pub(crate) record: u64,
+    /// The ends of the histories that point-in-time restores deliberately left behind.
+    pub(crate) abandoned: &'a [RecordId],
+}
+
+impl Ancestry<'_> {
+    /// The writes of `other` that the store lacks, unless an operator deliberately left them behind.
+    pub(crate) async fn lacks(&self, archive: &Archive, other: &History<'_>) -> Result<Option<MissingWrites>, ArchiveError> {
+        // A history that received uploads after it was left behind still has a running server.
+        if self.abandoned.contains(&other.end.last) && self.history.is_none_or(|own| other.written <= own.parted_from(other)) {
+            return Ok(None);
+        }
+        let (shared, last) = (self.last_shared_revision(archive, other).await?, other.end.position.revision);
+        Ok((last > shared).then(|| MissingWrites { history: other.id(), first: shared.next(), last }))
+    }
+
+    async fn last_shared_revision(&self, archive: &Archive, other: &History<'_>) -> Result<Revision, ArchiveError> {
+        let shared_until = |object: &Object| Some(self.history?.last_of(object).number.min(other.last_of(object).number).min(self.record));
+        let shared = other.objects().filter_map(|object| Some((shared_until(object).filter(|last| *last >= object.first())?, object)));
+        let Some((number, object)) = shared.max_by_key(|(number, object)| (*number, *number == object.last.number)) else {
+            return Ok(Revision(0));
+        };
+        if number == object.last.number {
+            return Ok(object.position.revision);
+        }
+        // The histories separate within this object. If it cannot be read, all of its writes are reported.
+        let records = match archive.read_log(object).await {
+            Err(error) if error.is_of_one_object() => Vec::new(),
+            read => read?,
+        };
+        let position = records.iter().find(|record| record.id.number == number).and_then(|record| record.position);
+        Ok(position.map_or(Revision(object.lowest().revision.0.saturating_sub(1)), |position| position.revision))
+    }
+}
+
+/// Returns the archived writes that directly follow the last record of a stopped store, which exist only if its data directory is stale.
+///
+/// # Errors
+/// The archive cannot be listed.
+pub async fn writes_after(
+    archive: &Archive,
+    store: &str,
+    (record, revision): (RecordId, Revision),
+) -> Result<Option<MissingWrites>, ArchiveError> {
+    let objects = archive.list_merged().await?;
+    let histories = histories(&objects);
+    // Retention may already have deleted the record itself.
+    let begins_later =
+        |history: &History<'_>| history.objects().next().is_some_and(|first| *first.store == *store && first.after() > record.number);
+    let successor =
+        histories.iter().find(|history| history.contains(record)).or_else(|| histories.iter().find(|history| begins_later(history)));
+    let missing =
+        successor.map(|history| MissingWrites { history: history.id(), first: revision.next(), last: history.end.position.revision });
+    Ok(missing.filter(|missing| missing.last > revision))
+}

@@ -1,0 +1,32 @@
+//! Keeps a running server's listing of the archive small by merging consecutive log objects.
+//!
+//! A week of log can consist of 600,000 objects, but health and retention only need to know which ranges of records exist. A merged object
+//! describes such a range and cannot be downloaded, so restores and checks use the full listing. This module performs no I/O.
+
+use crate::{
+    limits::{OBJECTS_PER_MERGE_MAX, UNMERGED_OBJECTS_MAX},
+    object::{Kind, Object},
+};
+
+/// Appends the next object of a listing. The last object of a run is never merged, so its path remains valid.
+pub(crate) fn push_merging(objects: &mut Vec<Object>, next: Object) {
+    if objects.len() > UNMERGED_OBJECTS_MAX
+        && let [.., merged, last] = objects.as_mut_slice()
+        && merged.count < OBJECTS_PER_MERGE_MAX
+        && follows(last, merged)
+        && follows(&next, last)
+    {
+        if let Kind::Log { lowest, .. } = &mut merged.kind {
+            lowest.stamp = lowest.stamp.min(last.lowest().stamp);
+        }
+        (merged.last, merged.position, merged.written) = (last.last, last.position, merged.written.max(last.written));
+        (merged.bytes, merged.count) = (merged.bytes + last.bytes, merged.count + 1);
+        *last = next;
+    } else {
+        objects.push(next);
+    }
+}
+
+fn follows(later: &Object, earlier: &Object) -> bool {
+    later.is_log() && earlier.is_log() && later.before() == Some(earlier.last) && later.last.run == earlier.last.run
+}

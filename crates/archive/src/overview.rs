@@ -1,0 +1,57 @@
+//! Summarizes the histories of an archive and their restorable ranges. It reads only listings and manifests, so it does not detect
+//! corruption inside an object.
+
+use kvstore_types::Timestamp;
+
+use crate::{
+    archive::Archive,
+    error::ArchiveError,
+    history::{HistoryId, histories},
+    scan::Scan,
+    span::Span,
+};
+
+/// The state of one history.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct HistoryOverview {
+    pub id: HistoryId,
+    /// The store that wrote its last record.
+    pub store: String,
+    /// Whether a restore without `--history` follows this history. No history is the default if two of them compete.
+    pub is_default: bool,
+    /// When it last received an upload, by the clock of the object store.
+    pub last_upload: Timestamp,
+    pub snapshots: usize,
+    /// The ranges that can be restored, oldest first.
+    pub restorable: Vec<Span>,
+    /// Whether its last record can be restored.
+    pub is_end_restorable: bool,
+    /// Describes an object that is missing from it.
+    pub loss: Option<String>,
+}
+
+/// Returns all histories, starting with the one that was written last.
+///
+/// # Errors
+/// The object store fails, or the location contains no archive that this version can read.
+pub async fn overview(archive: &Archive) -> Result<Vec<HistoryOverview>, ArchiveError> {
+    let scan = Scan::read(archive, archive.list().await?).await?;
+    let histories = histories(&scan.objects);
+    let (newest, others) = histories.split_first().ok_or_else(|| ArchiveError::Empty(archive.place().to_owned()))?;
+    let has_default = !others.iter().any(|other| newest.is_rival_of(other));
+    let overviews = histories.iter().map(|history| {
+        let restorable = scan.restorable(history);
+        HistoryOverview {
+            id: history.id(),
+            store: history.end.store.to_string(),
+            is_default: has_default && history.id() == newest.id(),
+            last_upload: history.written,
+            snapshots: history.snapshots().count(),
+            is_end_restorable: restorable.last().is_some_and(|span| span.to.revision == history.end.position.revision),
+            restorable,
+            loss: scan.loss(history),
+        }
+    });
+    Ok(overviews.collect())
+}

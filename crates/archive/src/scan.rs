@@ -1,0 +1,96 @@
+//! A scan is a listing of the whole archive together with the manifests of its snapshots. It shows what can be restored without
+//! downloading any data, and it knows which files become unused when snapshots are deleted.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use kvstore_storage::RecordId;
+use kvstore_types::Timestamp;
+
+use crate::{
+    archive::{Archive, StoredFiles},
+    claim,
+    error::ArchiveError,
+    history::History,
+    object::Object,
+    snapshot_list::{FILES, SnapshotList},
+    span::{Span, spans},
+};
+
+pub(crate) struct Scan {
+    pub(crate) objects: Vec<Object>,
+    pub(crate) files: StoredFiles,
+    /// Indexed by path. An error explains why that manifest cannot be read.
+    manifests: HashMap<String, Result<SnapshotList, String>>,
+}
+
+impl Scan {
+    /// Lists the files last, because a snapshot's files are uploaded before its manifest.
+    pub(crate) async fn read(archive: &Archive, objects: Vec<Object>) -> Result<Self, ArchiveError> {
+        let mut manifests = HashMap::new();
+        for snapshot in objects.iter().filter(|object| object.is_snapshot()) {
+            let manifest = match archive.read_list(snapshot).await {
+                Err(error @ ArchiveError::Storage(_)) => return Err(error),
+                read => read.map_err(|error| error.to_string()),
+            };
+            manifests.insert(snapshot.to_string(), manifest);
+        }
+        Ok(Self { objects, manifests, files: archive.list_files().await? })
+    }
+
+    pub(crate) fn manifest(&self, snapshot: &Object) -> Option<&SnapshotList> {
+        self.manifests.get(&snapshot.to_string())?.as_ref().ok()
+    }
+
+    /// Explains why a snapshot cannot be restored. Returns `None` for a usable snapshot and for any other kind of object.
+    pub(crate) fn defect(&self, snapshot: &Object) -> Option<String> {
+        match self.manifests.get(&snapshot.is_snapshot().then(|| snapshot.to_string())?)? {
+            Ok(manifest) => manifest.files.iter().find_map(|file| self.files.verify(file).err()).map(|error| error.to_string()),
+            Err(error) => Some(error.clone()),
+        }
+    }
+
+    /// Describes the first object that is missing from a history.
+    pub(crate) fn loss(&self, history: &History<'_>) -> Option<String> {
+        history.losses().next().or_else(|| history.snapshots().find_map(|snapshot| self.defect(snapshot)))
+    }
+
+    /// The ranges of a history that can be restored from its usable snapshots, oldest first.
+    pub(crate) fn restorable(&self, history: &History<'_>) -> Vec<Span> {
+        spans(&history.retaining(|object| self.defect(object).is_none()))
+    }
+
+    /// The ends of the histories that point-in-time restores deliberately left behind.
+    pub(crate) fn abandoned(&self) -> impl Iterator<Item = RecordId> {
+        self.manifests.values().flatten().flat_map(SnapshotList::abandoned)
+    }
+
+    /// Deletes objects in their order, followed by the files that only they referred to. Also deletes the unused files of all claims that
+    /// were written before `claimed_before`. Returns the number of deleted objects.
+    pub(crate) async fn delete(&self, archive: &Archive, objects: &[&Object], claimed_before: Timestamp) -> Result<usize, ArchiveError> {
+        let (snapshots, log): (Vec<&Object>, Vec<&Object>) = objects.iter().partition(|object| object.is_snapshot());
+        let deleted: HashSet<_> = snapshots.iter().map(ToString::to_string).collect();
+        let kept: Vec<_> = self.manifests.iter().filter(|(path, _)| !deleted.contains(*path)).map(|(_, manifest)| manifest).collect();
+        let used: HashSet<_> = kept.iter().copied().flatten().flat_map(|manifest| &manifest.files).map(|file| &file.blake3).collect();
+        let is_garbage = |hash: &String| !used.contains(hash) && self.files.by_hash.contains_key(hash);
+        let released = snapshots.iter().filter_map(|snapshot| self.manifest(snapshot)).flat_map(|manifest| &manifest.files);
+        let mut garbage: BTreeSet<_> = released.map(|file| file.blake3.clone()).filter(is_garbage).collect();
+        // A full object store rejects the claim, and that must not prevent the deletions that free space.
+        let mut claims = Vec::from_iter(claim::write(archive, &garbage).await.ok().flatten());
+        archive.delete_objects(&snapshots).await?;
+        archive.delete_objects(&log).await?;
+        let count = objects.iter().map(|object| object.count as usize).sum();
+        // A manifest that cannot be read may refer to any file.
+        if kept.iter().any(|manifest| manifest.is_err()) {
+            return Ok(count);
+        }
+        for (path, _) in self.files.claims.iter().filter(|(_, written)| *written < claimed_before) {
+            if let Some(hashes) = claim::read(archive, path).await? {
+                garbage.extend(hashes.into_iter().filter(is_garbage));
+                claims.push(path.clone());
+            }
+        }
+        archive.delete(garbage.iter().map(|hash| format!("{FILES}/{hash}")).collect()).await?;
+        archive.delete(claims).await?;
+        Ok(count + garbage.len())
+    }
+}

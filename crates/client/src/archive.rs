@@ -1,0 +1,17 @@
+//! Requests a snapshot of a server's continuous archive.
+
+use crate::{
+    Client, ClientError,
+    send::{Pass, Repeat},
+};
+
+impl Client {
+    /// Starts an archive snapshot and returns without waiting for it. [`Client::health`] reports when the snapshot is complete.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn request_archive_snapshot(&self) -> Result<(), ClientError> {
+        let url = self.address.archive_snapshot();
+        self.send(Repeat::Never, Pass::Success, || self.http.post(&url)).await.map(drop)
+    }
+}

@@ -1,0 +1,40 @@
+//! `kvstore archive`: the operator's commands for a continuous archive.
+
+mod discard;
+mod snapshot;
+mod status;
+
+use clap::{Args, Subcommand};
+
+use crate::{client_args::server::block_on, exit::Exit};
+
+const HELP: &str = "Exit codes: 0 done; 2 wrong usage, a failed snapshot, or a rejected request; 3 the \
+location contains no archive; 4 the latest state cannot be restored; 7 the server or the object store cannot be reached.";
+
+/// Show the status of an archive, take a snapshot, or discard a history
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub(super) struct Archive {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    #[command(after_help = HELP)]
+    Status(status::Status),
+    #[command(after_help = HELP)]
+    Snapshot(snapshot::Snapshot),
+    #[command(after_help = HELP)]
+    Discard(discard::Discard),
+}
+
+impl Archive {
+    pub(super) fn run(self) -> anyhow::Result<Exit> {
+        match self.action {
+            Action::Status(command) => block_on(command.run()),
+            Action::Snapshot(command) => block_on(command.run()),
+            Action::Discard(command) => block_on(command.run()),
+        }
+    }
+}

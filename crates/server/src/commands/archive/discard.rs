@@ -1,0 +1,64 @@
+//! `kvstore archive discard`: deletes one history from an archive after a confirmation.
+
+use std::io::{self, Write as _};
+
+use clap::Args;
+use kvstore_archive::{HistoryId, time_text};
+use kvstore_objects::Place;
+use serde_json::json;
+
+use crate::{
+    archive,
+    error::Fatal,
+    exit::Exit,
+    terminal::{
+        confirm::confirm,
+        output::{self, OutputArgs, counted},
+    },
+};
+
+/// Permanently delete an abandoned history from an archive
+///
+/// Writes that exist only in this history are lost, so restore it first if you may need them. Objects that other histories need are kept.
+/// A running server stops reporting the history within a minute.
+#[derive(Debug, Args)]
+pub(super) struct Discard {
+    /// The archive location: `s3://BUCKET/PATH` or a directory
+    #[arg(env = "KVSTORE_ARCHIVE")]
+    location: Place,
+
+    /// The history to delete, as shown by `kvstore archive status` or in the server's health response
+    #[arg(long, value_name = "ID")]
+    history: HistoryId,
+
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl Discard {
+    pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        let (archive, history) = (archive::to_read(&self.location)?, self.history);
+        let plan = kvstore_archive::Discard::plan(&archive, history).await.map_err(Fatal::from)?;
+        let writes = match plan.revisions {
+            Some((first, last)) => format!("is the only one that contains revisions {first} to {last}"),
+            None => "contains no writes that the other histories lack".into(),
+        };
+        let summary = format!("history {history} {writes}, and its last upload was at {}", time_text(plan.last_upload));
+        if !self.yes && !confirm(&format!("{summary}. Delete it permanently?"), &format!("{summary}; add --yes to delete it permanently"))?
+        {
+            writeln!(io::stdout(), "nothing was deleted")?;
+            return Ok(Exit::Ok);
+        }
+        let objects = plan.apply(&archive).await.map_err(Fatal::from)?;
+        if self.output.is_json() {
+            output::print_line(&json!({"history": history.to_string(), "deleted_objects": objects}))?;
+        } else {
+            writeln!(io::stdout(), "discarded history {history} ({})", counted(objects as u64, "object", "objects"))?;
+        }
+        Ok(Exit::Ok)
+    }
+}

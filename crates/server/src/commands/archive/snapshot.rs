@@ -1,0 +1,82 @@
+//! `kvstore archive snapshot`: asks a running server for a snapshot and waits until it is in the archive.
+
+use std::{
+    io::{self, Write as _},
+    time::{Duration, Instant},
+};
+
+use anyhow::bail;
+use clap::Args;
+use kvstore_client::Client;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::{
+    client_args::server::{Server, explain},
+    exit::Exit,
+    terminal::output::{self, OutputArgs},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The problems that prevent a snapshot from completing.
+const BLOCKING_PROBLEMS: [&str; 2] = ["snapshot", "upload"];
+
+/// Take a snapshot now and wait until it is in the archive
+///
+/// The snapshot contains every write that was acknowledged before this command started. If uploads keep failing for --timeout seconds, the
+/// command fails, but the server continues to retry. In a cluster, set --url to the leader.
+#[derive(Debug, Args)]
+pub(super) struct Snapshot {
+    #[command(flatten)]
+    server: Server,
+
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// The fields of `archive` in the health response that this command needs.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ArchiveHealth {
+    last_snapshot_at: Option<String>,
+    snapshot_requested: bool,
+    problem: Option<String>,
+    problem_kinds: Vec<String>,
+}
+
+impl Snapshot {
+    pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        let client = self.server.client()?;
+        let previous = archive_health(&client).await?.last_snapshot_at;
+        client.request_archive_snapshot().await.map_err(explain)?;
+        let mut unblocked_at = Instant::now();
+        let health = loop {
+            let health = archive_health(&client).await?;
+            if !health.snapshot_requested {
+                break health;
+            }
+            if !health.problem_kinds.iter().any(|kind| BLOCKING_PROBLEMS.contains(&kind.as_str())) {
+                unblocked_at = Instant::now();
+            } else if unblocked_at.elapsed() >= self.server.timeout() {
+                let problem = health.problem.unwrap_or_default();
+                bail!("the snapshot is failing, and the server will keep retrying it: {problem}");
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        };
+        let Some(taken) = health.last_snapshot_at.filter(|taken| Some(taken) != previous.as_ref()) else {
+            bail!("the server restarted or lost its leadership before the snapshot was complete; run the command again");
+        };
+        if self.output.is_json() {
+            output::print_line(&json!({"snapshot_at": taken}))?;
+        } else {
+            writeln!(io::stdout(), "the snapshot of {} is in the archive", taken.escape_debug())?;
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+/// Returns empty fields if the node does not write an archive.
+async fn archive_health(client: &Client) -> anyhow::Result<ArchiveHealth> {
+    let document = client.health().await.map_err(explain)?.document;
+    Ok(document.get("archive").map(ArchiveHealth::deserialize).transpose()?.unwrap_or_default())
+}

@@ -1,0 +1,73 @@
+//! `kvstore archive status`: lists the histories of an archive and their restorable ranges.
+
+use std::io::{self, Write as _};
+
+use clap::Args;
+use kvstore_archive::{HistoryOverview, Span, overview, time_text};
+use kvstore_objects::Place;
+use serde_json::{Value, json};
+
+use crate::{
+    archive,
+    error::Fatal,
+    exit::Exit,
+    terminal::{
+        escape::escape_for_terminal,
+        output::{self, OutputArgs, counted},
+    },
+};
+
+/// List the histories of an archive and the time ranges that you can restore
+///
+/// This command reads only listings and manifests, and it does not need a running server. To detect corrupt objects, use `kvstore check`.
+#[derive(Debug, Args)]
+pub(super) struct Status {
+    /// The archive location: `s3://BUCKET/PATH` or a directory
+    #[arg(env = "KVSTORE_ARCHIVE")]
+    location: Place,
+
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl Status {
+    pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        let histories = overview(&archive::to_read(&self.location)?).await.map_err(Fatal::from)?;
+        if self.output.is_json() {
+            output::print_line(
+                &json!({"location": self.location.to_string(), "histories": histories.iter().map(to_json).collect::<Vec<_>>()}),
+            )?;
+        } else {
+            histories.iter().try_for_each(print)?;
+            if !histories.iter().any(|history| history.is_default) {
+                writeln!(io::stdout(), "More than one history may be the latest, so a restore requires --history.")?;
+            }
+        }
+        Ok(if histories.first().is_some_and(|newest| newest.is_end_restorable) { Exit::Ok } else { Exit::Damaged })
+    }
+}
+
+fn print(history: &HistoryOverview) -> io::Result<()> {
+    let (mut out, snapshots) = (io::stdout().lock(), counted(history.snapshots as u64, "snapshot", "snapshots"));
+    writeln!(out, "history {}{}", history.id, if history.is_default { " (restored by default)" } else { "" })?;
+    writeln!(out, "  store {}, {snapshots}, last upload at {}", history.store, time_text(history.last_upload))?;
+    for Span { from, to, .. } in &history.restorable {
+        let (start, end) = (time_text(from.stamp), time_text(to.stamp));
+        writeln!(out, "  restorable from {start} (revision {}) to {end} (revision {})", from.revision, to.revision)?;
+    }
+    if let Some(loss) = &history.loss {
+        writeln!(out, "  problem: {}", escape_for_terminal(loss))?;
+    }
+    if !history.is_end_restorable {
+        writeln!(out, "  problem: the latest state cannot be restored. If the server is running, run `kvstore archive snapshot`")?;
+    }
+    Ok(())
+}
+
+fn to_json(history: &HistoryOverview) -> Value {
+    json!({
+        "history": history.id.to_string(), "store": history.store, "default": history.is_default, "snapshots": history.snapshots,
+        "last_upload": time_text(history.last_upload), "restorable": history.restorable.iter().map(archive::span_json).collect::<Vec<_>>(),
+        "latest_restorable": history.is_end_restorable, "problem": history.loss,
+    })
+}

@@ -1,0 +1,71 @@
+//! `kvstore check --restore`: proves that an archive can be restored by restoring it into a temporary directory.
+
+use std::{
+    io::{self, Write as _},
+    path::Path,
+    time::Instant,
+};
+
+use indicatif::HumanBytes;
+use kvstore_archive::{Wanted, time_text};
+use kvstore_embedded::{Tokens, check_embedded};
+use kvstore_objects::Place;
+use kvstore_storage::{CheckObserver as _, Checked, Clock as _, Finding, SystemClock};
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::report::{Observer, verdict};
+use crate::{
+    commands::restore::download,
+    error::Fatal,
+    exit::Exit,
+    resources::keep_files_private,
+    terminal::{
+        amount::{Amount, Items, Total},
+        output,
+    },
+};
+
+pub(super) async fn run(location: &Place, parent: Option<&Path>, mut observer: Observer, started: Instant) -> anyhow::Result<Exit> {
+    keep_files_private();
+    // The signals are caught so that an interrupted drill does not leave a copy of the data behind.
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("kvstore-drill-");
+    let temporary = parent.map_or_else(|| builder.tempdir(), |parent| builder.tempdir_in(parent));
+    let temporary = temporary.map_err(|error| Fatal::new(Exit::DataDir, format!("cannot create a directory: {error}; set --temp-dir")))?;
+    let downloaded = tokio::select! {
+        downloaded = download(location, Wanted::default(), temporary.path(), &mut observer.progress) => downloaded?,
+        _ = interrupt.recv() => return Ok(Exit::Killed),
+        _ = terminate.recv() => return Ok(Exit::Killed),
+    };
+    let restored = downloaded.map_err(Fatal::from)?;
+    let position = restored.sink.finish(&restored.point, Tokens::Drop).map_err(Fatal::from)?.position;
+    for what in restored.faults {
+        observer.finding(Finding { place: "the archive".into(), key: None, what });
+    }
+    for missing in restored.missing {
+        observer.note(format!("the restored store does not contain {missing}"));
+    }
+    observer.progress.begin(Items::Records, Total::Items(0));
+    observer.reached = Amount::default();
+    let checked = check_embedded(temporary.path(), &mut observer);
+    observer.progress.end(observer.reached);
+    if let Some(error) = observer.failed {
+        return Err(error.into());
+    }
+    let Checked { items, bytes, .. } = checked.map_err(Fatal::from)?;
+    let (revision, last_write) = (position.revision, time_text(position.stamp));
+    let age = SystemClock::default().wall().whole_seconds().saturating_sub(position.stamp.whole_seconds()).max(0);
+    let (findings, seconds) = (observer.findings, started.elapsed().as_secs_f64());
+    if observer.is_json {
+        output::print_line(&json!({
+            "sound": findings == 0, "place": location.to_string(), "findings": findings, "records": items, "bytes": bytes, "seconds": seconds,
+            "history": restored.history.to_string(), "revision": revision.0, "last_write": last_write, "last_write_age_seconds": age,
+        }))?;
+    } else {
+        writeln!(io::stdout(), "restored and opened revision {revision}; the last write was at {last_write}, {age} seconds ago")?;
+        verdict(location, findings, &format!("{items} records, {}, in {seconds:.1} s", HumanBytes(bytes)))?;
+    }
+    Ok(if findings == 0 { Exit::Ok } else { Exit::Damaged })
+}

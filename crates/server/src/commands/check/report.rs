@@ -1,0 +1,67 @@
+//! Prints the findings and the final result of `kvstore check`.
+
+use std::{
+    fmt::Display,
+    io::{self, Write},
+};
+
+use kvstore_storage::{CheckObserver, CheckProgress, Finding};
+
+use crate::terminal::{
+    amount::{Amount, Total},
+    escape::escape,
+    progress::Progress,
+};
+
+/// Prints what is found when it is found.
+pub(super) struct Observer {
+    pub(super) progress: Progress,
+    pub(super) is_json: bool,
+    pub(super) findings: u64,
+    pub(super) reached: Amount,
+    /// Nobody takes what is printed.
+    pub(super) failed: Option<io::Error>,
+}
+
+impl Observer {
+    fn line(&mut self, line: &str) {
+        if let Err(error) = self.progress.teller().suspend(|| writeln!(io::stdout(), "{line}")) {
+            self.failed.get_or_insert(error);
+        }
+    }
+}
+
+impl CheckObserver for Observer {
+    fn finding(&mut self, Finding { place, key, what }: Finding) {
+        self.findings += 1;
+        let (place, what) = (escape(place.as_bytes()), escape(what.as_bytes()));
+        let key = key.map(|key| escape(&key));
+        if self.is_json {
+            self.line(&serde_json::json!({"finding": {"place": place, "key": key, "what": what}}).to_string());
+            return;
+        }
+        let key = key.map_or(String::new(), |key| format!(" \"{key}\""));
+        self.line(&format!("{place}{key}: {what}"));
+    }
+
+    fn note(&mut self, note: String) {
+        let note = escape(note.as_bytes());
+        let line = if self.is_json { serde_json::json!({"note": note}).to_string() } else { format!("note: {note}") };
+        self.line(&line);
+    }
+
+    fn progress(&mut self, progress: CheckProgress) {
+        self.reached = Amount { entries: progress.items, bytes: progress.bytes };
+        self.progress.set_total(Total::Items(progress.items_expected));
+        self.progress.at(self.reached);
+    }
+}
+
+/// The last line for people.
+pub(super) fn verdict(checked: &impl Display, findings: u64, read: &str) -> io::Result<()> {
+    match findings {
+        0 => writeln!(io::stdout(), "sound: {checked} ({read})"),
+        1 => writeln!(io::stdout(), "DAMAGED: {checked}, 1 finding ({read})"),
+        _ => writeln!(io::stdout(), "DAMAGED: {checked}, {findings} findings ({read})"),
+    }
+}
