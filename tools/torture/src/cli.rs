@@ -47,8 +47,8 @@ enum Command {
         /// How many times the disk runs full under load.
         #[arg(long, default_value_t = 100)]
         full_disks: u32,
-        /// How many rounds of failures an archive goes through, in a bucket and in a directory; 19 have each kind once.
-        #[arg(long, default_value_t = 19)]
+        /// How many rounds of failures an archive goes through, in a bucket and in a directory; 22 have each kind once.
+        #[arg(long, default_value_t = 22)]
         archive_rounds: u32,
         /// How many random seconds are restored from each.
         #[arg(long, default_value_t = 100)]

@@ -65,7 +65,7 @@ impl Expected {
 }
 
 /// The writes of each writer, in their order.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Journal(pub(super) Vec<Vec<Write>>);
 
 impl Journal {

@@ -1,6 +1,7 @@
-//! The continuous archive under failures. In each round clients write while the storage is healthy, flaky, away or full, and then the
-//! server is killed, stopped, loses its power or is lost with its disk. After each round another machine restores the newest state and
-//! some random seconds, and each is compared with the journal.
+//! The continuous archive under failures. In each round clients write while the storage is healthy, flaky, away, full or emptied,
+//! after the volume was rolled back, or while a second server uses the same archive. Then the server is killed, stopped, loses its power
+//! or is lost with its disk. After each round another machine restores the newest state and some random seconds, and each is
+//! compared with the journal.
 //!
 //! The newest state has to hold whole batches in their order, all that health has reported as archived, all after a stop, and with
 //! healthy storage all but the last 10 s.

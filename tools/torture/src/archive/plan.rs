@@ -20,6 +20,12 @@ pub(super) enum Trouble {
     LongOutage,
     /// The storage is away while more is written than the server's disk can hold, and comes back.
     DiskFills,
+    /// All objects are deleted from the archive while clients write.
+    Emptied,
+    /// The server restarts on an older copy of its data directory.
+    RolledBack,
+    /// A restored server and the original one write to the archive at the same time.
+    Overlap,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,14 +37,20 @@ pub(super) enum Ending {
     MachineLost,
 }
 
-/// Every condition with every ending, and three long rounds, in a random order; then the same again.
+/// Every condition with every ending, and six long rounds, in a random order; then the same again.
 pub(super) fn plan(count: u32) -> impl Iterator<Item = Round> {
     let shuffled = || {
         let endings = [Ending::Kill, Ending::PowerCut, Ending::Stop, Ending::MachineLost];
         let conditions = [Condition::Healthy, Condition::Flaky, Condition::Away, Condition::Full];
         let short = conditions.into_iter().flat_map(|condition| endings.map(|ending| (Trouble::Storage(condition), ending)));
-        let long =
-            [(Trouble::DefaultLag, Ending::MachineLost), (Trouble::LongOutage, Ending::Kill), (Trouble::DiskFills, Ending::PowerCut)];
+        let long = [
+            (Trouble::DefaultLag, Ending::MachineLost),
+            (Trouble::LongOutage, Ending::Kill),
+            (Trouble::DiskFills, Ending::PowerCut),
+            (Trouble::Emptied, Ending::MachineLost),
+            (Trouble::RolledBack, Ending::Kill),
+            (Trouble::Overlap, Ending::Stop),
+        ];
         let mut rounds: Vec<_> = short.chain(long).map(|(trouble, ending)| Round { trouble, ending }).collect();
         rounds.shuffle(&mut rand::rng());
         rounds

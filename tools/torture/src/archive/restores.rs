@@ -36,17 +36,24 @@ impl Restores {
 
     /// Restores the newest state into a directory that is not there.
     pub(super) async fn restore_into(&self, data_dir: &Path) -> Result<()> {
-        succeeded("restore", &self.run("restore", &["--data-dir".into(), data_dir.display().to_string()]).await?)
+        succeeded("restore", &self.run(&["restore"], &["--data-dir".into(), data_dir.display().to_string()]).await?)
     }
 
     pub(super) async fn check(&self) -> Result<()> {
-        succeeded("check", &self.run("check", &[]).await?)
+        succeeded("check", &self.run(&["check"], &[]).await?)
     }
 
     /// Returns how many writes of each writer the restored store has.
     pub(super) async fn compare(&mut self, journal: &Journal, expected: Expected) -> Result<Vec<usize>> {
-        succeeded(&format!("restore of {expected:?}"), &self.restore(expected).await?)?;
+        succeeded(&format!("restore of {expected:?}"), &self.restore(expected, None).await?)?;
         self.compare_restored(journal, expected).await
+    }
+
+    /// Verifies that an abandoned history contains every write in its journal, and then discards it.
+    pub(super) async fn recover_and_discard(&mut self, history: &str, journal: &Journal) -> Result<()> {
+        succeeded("restore of the abandoned history", &self.restore(Expected::ALL, Some(history)).await?)?;
+        self.compare_restored(journal, Expected::ALL).await?;
+        succeeded("discard", &self.run(&["archive", "discard"], &[format!("--history={history}"), "--yes".into()]).await?)
     }
 
     /// Restores a random second of these times. Now and then a revision of that second too.
@@ -64,7 +71,7 @@ impl Restores {
     /// A second that may lie in a gap is restored rightly, or refused.
     pub(super) async fn compare_or_refuse(&mut self, journal: &Journal, times: Range<Timestamp>) -> Result<()> {
         let Some(second) = random_second(&[times])? else { return Ok(()) };
-        let output = self.restore(Expected::At(second)).await?;
+        let output = self.restore(Expected::At(second), None).await?;
         match output.status.code() {
             Some(0) => self.compare_restored(journal, Expected::At(second)).await.map(drop)?,
             Some(2) => self.refused += 1,
@@ -73,18 +80,19 @@ impl Restores {
         Ok(())
     }
 
-    async fn restore(&self, expected: Expected) -> Result<Output> {
+    async fn restore(&self, expected: Expected, history: Option<&str>) -> Result<Output> {
         let data_dir = &self.launch.data_dir;
         if data_dir.exists() {
             std::fs::remove_dir_all(data_dir)?;
         }
         let mut arguments = vec!["--data-dir".into(), data_dir.display().to_string()];
+        arguments.extend(history.map(|history| format!("--history={history}")));
         arguments.extend(match expected {
             Expected::Until(_) => None,
             Expected::At(time) => Some(format!("--at={time}")),
             Expected::Revision { last, .. } => Some(format!("--at={last}")),
         });
-        self.run("restore", &arguments).await
+        self.run(&["restore"], &arguments).await
     }
 
     async fn compare_restored(&mut self, journal: &Journal, expected: Expected) -> Result<Vec<usize>> {
@@ -99,10 +107,10 @@ impl Restores {
         journal.compare(&contents, expected).map_err(|fault| anyhow!("a restored store is wrong: {fault}"))
     }
 
-    async fn run(&self, verb: &str, arguments: &[String]) -> Result<Output> {
+    async fn run(&self, verb: &[&str], arguments: &[String]) -> Result<Output> {
         let mut command = self.launch.command();
-        command.arg(verb).arg(&self.place).args(arguments).envs(&self.launch.environment).kill_on_drop(true);
-        Ok(tokio::time::timeout(COMMAND_MAX, command.output()).await.with_context(|| format!("{verb} hangs"))??)
+        command.args(verb).arg(&self.place).args(arguments).envs(&self.launch.environment).kill_on_drop(true);
+        Ok(tokio::time::timeout(COMMAND_MAX, command.output()).await.with_context(|| format!("{verb:?} hangs"))??)
     }
 }
 

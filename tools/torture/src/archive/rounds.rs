@@ -1,5 +1,7 @@
 //! `Rounds`: one store with an archive through the rounds of a plan, and the times that have to be restorable.
 
+mod incidents;
+
 use std::{
     ops::Range,
     time::{Duration, Instant},
@@ -36,6 +38,7 @@ const LONG_OUTAGE: Duration = Duration::from_secs(70);
 /// The longest backoff, a snapshot, and time to spare.
 const CATCH_UP_MAX: Duration = Duration::from_secs(240);
 const POLL: Duration = Duration::from_millis(100);
+const EXIT_UNARCHIVED: i32 = 9;
 const FLOOR_MIB: u64 = 32;
 /// The room above the floor on a disk that fills, and what is written meanwhile.
 const ROOM_MIB: u64 = 256;
@@ -54,6 +57,10 @@ pub(super) struct Rounds {
     acknowledged: usize,
     /// The most that a restore has lacked with healthy storage.
     longest_loss: Duration,
+    /// The second server of an overlapping deployment.
+    second: Launch,
+    /// The longest time until health reported an incident.
+    slowest_report: Duration,
 }
 
 /// The part `archive` of a server's health.
@@ -78,32 +85,45 @@ impl Rounds {
         ]);
         let (restores, journal) = (Restores::new(setup.launch(&format!("{name}-restored"))?, &storage), Journal(vec![Vec::new(); WRITERS]));
         let (restorable, on_disk) = (Vec::new(), Expected::ALL);
-        Ok(Self { launch, disk, storage, journal, restores, restorable, on_disk, acknowledged: 0, longest_loss: Duration::ZERO })
+        let mut second = setup.launch(&format!("{name}-second"))?;
+        second.environment.clone_from(&launch.environment);
+        let (longest_loss, slowest_report) = Default::default();
+        Ok(Self { launch, disk, storage, journal, restores, restorable, on_disk, acknowledged: 0, longest_loss, second, slowest_report })
     }
 
     /// `seconds`: how many random seconds are restored after it.
     pub(super) async fn run(&mut self, Round { trouble, ending }: Round, seconds: u32) -> Result<()> {
         self.launch.environment.insert("KVSTORE_ARCHIVE_EVERY", "1s".into());
-        if trouble == Trouble::DefaultLag {
+        let uses_defaults = matches!(trouble, Trouble::DefaultLag | Trouble::Emptied | Trouble::RolledBack | Trouble::Overlap);
+        if uses_defaults {
             self.launch.environment.remove("KVSTORE_ARCHIVE_EVERY");
         }
-        let server = self.start().await?;
-        let is_healthy = matches!(trouble, Trouble::Storage(Condition::Healthy) | Trouble::DefaultLag);
+        let mut server = self.start().await?;
+        let is_healthy = uses_defaults || trouble == Trouble::Storage(Condition::Healthy);
         if is_healthy || self.restorable.is_empty() {
             self.catch_up(&server.client).await?;
+        }
+        match trouble {
+            Trouble::RolledBack => server = self.roll_back(server).await?,
+            Trouble::Overlap => self.overlap(&server.client).await?,
+            _ => {}
         }
         let writers = Writers::start(&server.client);
         let gap = self.cause(trouble, &server.client).await?;
         let ended = Timestamp::now();
-        self.end(server, ending).await?;
+        let is_archived = self.end(server, ending).await?;
+        ensure!(
+            is_archived || !is_healthy || ending != Ending::Stop,
+            "the shutdown left writes unarchived although the storage was healthy"
+        );
         self.acknowledged += writers.end(&mut self.journal).await?;
         self.storage.settle()?;
 
         let reported = self.restorable.last().context("nothing is restorable")?.end;
-        let expected = match (is_healthy, ending) {
-            (true, Ending::Stop) => Expected::ALL,
-            (true, _) => Expected::Until(reported.max(ended - LOSS_MAX)),
-            (false, _) => Expected::Until(reported),
+        let expected = match (is_archived, is_healthy) {
+            (true, _) => Expected::ALL,
+            (false, true) => Expected::Until(reported.max(ended - LOSS_MAX)),
+            (false, false) => Expected::Until(reported),
         };
         let counts = self.restores.compare(&self.journal, expected).await?;
         if let Some(lacking) = self.journal.first_lacking(&counts).filter(|_| is_healthy) {
@@ -142,10 +162,12 @@ impl Rounds {
         let Restores { newest, seconds, revisions, refused, .. } = self.restores;
         format!(
             "{} writes acknowledged; {} restores compared ({newest} of the newest state, {seconds} of a second, {revisions} of a revision), \
-             {refused} seconds in a gap refused; with healthy storage a restore lacked at most the last {:.1?}",
+             {refused} seconds in a gap refused; with healthy storage a restore lacked at most the last {:.1?}; \
+             health reported each emptied archive, stale volume and overlapping writer within {:.1?}",
             self.acknowledged,
             newest + seconds + revisions,
-            self.longest_loss
+            self.longest_loss,
+            self.slowest_report
         )
     }
 
@@ -170,6 +192,8 @@ impl Rounds {
                 ensure!(health(client).await?.problem.is_some(), "health reports no problem after an outage of {LONG_OUTAGE:?}");
                 self.catch_up(client).await?;
             }
+            Trouble::Emptied => self.empty_archive(client).await?,
+            Trouble::RolledBack | Trouble::Overlap => {}
             Trouble::DiskFills => gap = Some(self.fill_disk(client).await?),
         }
         self.watch(client, random(LOAD_MS)).await.map(|()| gap)
@@ -234,13 +258,14 @@ impl Rounds {
         Ok(())
     }
 
-    async fn end(&mut self, server: Server, ending: Ending) -> Result<()> {
+    /// Returns whether the server's exit code says that all of its writes are archived.
+    async fn end(&mut self, server: Server, ending: Ending) -> Result<bool> {
         match ending {
-            Ending::Kill | Ending::MachineLost => server.kill().await,
+            Ending::Kill | Ending::MachineLost => server.kill().await.map(|()| false),
             Ending::Stop => {
                 let status = server.stop().await?;
-                ensure!(status.success(), "the server ended with {status} on SIGTERM");
-                Ok(())
+                ensure!(status.success() || status.code() == Some(EXIT_UNARCHIVED), "the server ended with {status} on SIGTERM");
+                Ok(status.success())
             }
             Ending::PowerCut => {
                 // A machine without power answers nothing: see `forget_answers_after`.
@@ -248,7 +273,7 @@ impl Rounds {
                 let mut disks: Vec<_> = [Some(&mut self.disk), self.storage.disk()].into_iter().flatten().collect();
                 disks.iter().try_for_each(|disk| disk.cut_power())?;
                 server.kill().await?;
-                disks.iter_mut().try_for_each(|disk| disk.unmount().and_then(|()| disk.mount()))
+                disks.iter_mut().try_for_each(|disk| disk.unmount().and_then(|()| disk.mount())).map(|()| false)
             }
         }
     }

@@ -82,6 +82,24 @@ impl Storage {
         Ok(())
     }
 
+    /// Deletes every object, as a lifecycle rule or a mistaken command would.
+    pub(super) fn empty(&self) -> Result<()> {
+        match self {
+            Self::Bucket { moto, name, .. } => moto.names(name)?.iter().try_for_each(|object| moto.delete(name, object)),
+            Self::Directory { disk, .. } => {
+                // Moving each entry away is atomic, so it cannot fail because of a concurrent upload.
+                let trash = tempfile::tempdir_in(&disk.path)?;
+                for entry in std::fs::read_dir(disk.path.join("archive"))? {
+                    let entry = entry?;
+                    if !entry.file_name().as_encoded_bytes().starts_with(b".") {
+                        std::fs::rename(entry.path(), trash.path().join(entry.file_name()))?;
+                    }
+                }
+                Ok(())
+            }
+        }
+    }
+
     /// Waits until nothing that a dead server sent is on its way.
     pub(super) fn settle(&self) -> Result<()> {
         let Self::Bucket { proxy, .. } = self else { return Ok(()) };
