@@ -39,6 +39,63 @@ tests:
               description: "`archive.problem` in its health says why. Without one, more is written than the line to the storage carries."
       - { eval_time: 16m, alertname: KvstoreArchiveBehind }
 
+  - name: lost objects and missing writes fire at once, and other archive problems fire if they last
+    interval: 1m
+    input_series:
+      - series: 'kvstore_archive_problem{job="kvstore", instance="n1", kind="objects_lost"}'
+        values: 0 1 0x90
+      - series: 'kvstore_archive_problem{job="kvstore", instance="n1", kind="missing_writes"}'
+        values: 0 1x90
+      - series: 'kvstore_archive_problem{job="kvstore", instance="n1", kind="retention"}'
+        values: 0 1x90
+      - series: 'kvstore_archive_problem{job="kvstore", instance="n1", kind="upload"}'
+        values: 0 1x5 0x85
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: KvstoreArchiveLostObjects
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1, kind: objects_lost }
+            exp_annotations:
+              summary: "Objects were deleted from the archive of n1"
+              description: "Remove the lifecycle rule or job that deleted them. `kvstore archive status` shows what you can still restore."
+      - { eval_time: 70m, alertname: KvstoreArchiveLostObjects }
+      - eval_time: 2m
+        alertname: KvstoreArchiveHasMissingWrites
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1, kind: missing_writes }
+            exp_annotations:
+              summary: "The archive contains acknowledged writes that n1 does not have"
+              description: "The server runs on a stale volume, or another server uses the same archive. Follow docs/recovery.md."
+      - { eval_time: 5m, alertname: KvstoreArchiveProblem }
+      - eval_time: 20m
+        alertname: KvstoreArchiveProblem
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1, kind: retention }
+            exp_annotations:
+              summary: "The archive of n1 has a problem of the kind retention"
+              description: "`archive.problem` in the health response describes the cause."
+
+  - name: an old archive snapshot fires only for a store with writes
+    interval: 1h
+    input_series:
+      - series: 'kvstore_archive_last_snapshot_timestamp_seconds{job="kvstore", instance="busy"}'
+        values: 1x50
+      - series: 'kvstore_archive_requests_total{job="kvstore", instance="busy", operation="put"}'
+        values: 0+400x50
+      - series: 'kvstore_archive_last_snapshot_timestamp_seconds{job="kvstore", instance="idle"}'
+        values: 1x50
+      - series: 'kvstore_archive_requests_total{job="kvstore", instance="idle", operation="put"}'
+        values: 9x50
+    alert_rule_test:
+      - { eval_time: 47h, alertname: KvstoreArchiveSnapshotOld }
+      - eval_time: 49h
+        alertname: KvstoreArchiveSnapshotOld
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: busy }
+            exp_annotations:
+              summary: "The newest archive snapshot of busy is more than two days old"
+              description: "Restores take longer as the log grows. Run `kvstore archive snapshot` to take a snapshot or to see why it fails."
+
   - name: the lead goes to the one node without an archive
     interval: 1m
     input_series:

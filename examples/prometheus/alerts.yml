@@ -78,6 +78,35 @@ groups:
           summary: "A restore of {{ $labels.instance }} would lack the last {{ $value | humanizeDuration }}"
           description: "`archive.problem` in its health says why. Without one, more is written than the line to the storage carries."
 
+      - alert: KvstoreArchiveLostObjects
+        # The server repairs the latest state quickly, so this rule remembers the problem for an hour.
+        expr: max_over_time(kvstore_archive_problem{kind="objects_lost"}[1h]) == 1
+        annotations:
+          summary: "Objects were deleted from the archive of {{ $labels.instance }}"
+          description: "Remove the lifecycle rule or job that deleted them. `kvstore archive status` shows what you can still restore."
+
+      - alert: KvstoreArchiveHasMissingWrites
+        expr: kvstore_archive_problem{kind="missing_writes"} == 1
+        annotations:
+          summary: "The archive contains acknowledged writes that {{ $labels.instance }} does not have"
+          description: "The server runs on a stale volume, or another server uses the same archive. Follow docs/recovery.md."
+
+      - alert: KvstoreArchiveProblem
+        expr: kvstore_archive_problem{kind!~"objects_lost|missing_writes"} == 1
+        for: 15m
+        annotations:
+          summary: "The archive of {{ $labels.instance }} has a problem of the kind {{ $labels.kind }}"
+          description: "`archive.problem` in the health response describes the cause."
+
+      - alert: KvstoreArchiveSnapshotOld
+        # An idle store takes no snapshots, so this rule requires uploads that should have led to one.
+        expr: >-
+          time() - (kvstore_archive_last_snapshot_timestamp_seconds > 0) > 48 * 3600
+          and on (job, instance) increase(kvstore_archive_requests_total{operation="put"}[6h] offset 12h) > 0
+        annotations:
+          summary: "The newest archive snapshot of {{ $labels.instance }} is more than two days old"
+          description: "Restores take longer as the log grows. Run `kvstore archive snapshot` to take a snapshot or to see why it fails."
+
       - alert: KvstoreLeaderWithoutArchive
         # Only the leader archives, so the other nodes report no lag.
         expr: (kvstore_cluster_is_leader == 1 unless on (job, instance) kvstore_archive_behind_seconds) and on (job) kvstore_archive_behind_seconds
