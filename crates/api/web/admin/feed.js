@@ -48,6 +48,10 @@ export async function begin(prefix) {
   }
 }
 
+/** Under the prefix `pubsub:` the feed also has published messages. They look like numbered keys that expire after one second. */
+const isMessage = ({ type, key, updated_at, expires_at }) =>
+  /:\d{1,4}$/.test(key) && (type === "expire" || Date.parse(expires_at) - Date.parse(updated_at) === 1000);
+
 /** Tells the changes below a prefix until the signal comes. */
 export async function follow(prefix, signal) {
   while (!signal.aborted && isLive.value) {
@@ -58,7 +62,8 @@ export async function follow(prefix, signal) {
       const page = await api.changes(prefix, cursor, request.signal);
       if (signal.aborted) return;
       cursor = page.next_cursor;
-      if (page.changes.length) news.set(page.changes);
+      const changes = prefix.startsWith("pubsub:") ? page.changes.filter((change) => !isMessage(change)) : page.changes;
+      if (changes.length) news.set(changes);
       // Under many writes a page of them comes at a time.
       await pause(page.changes.length ? 300 : 0);
     } catch (error) {
