@@ -21,7 +21,7 @@ pub(crate) async fn flush(session: &Session<'_>, caller: &Caller, selected: Data
         while let Some(query) = listing.query(BATCH_ITEMS_MAX, Projection::Header) {
             let page = session.read_range(&query, Consistency::Linearizable).await?;
             deleted += delete(session, page.page.entries.into_iter().map(|entry| entry.key).filter(|key| listing.shows(key))).await?;
-            listing.advance(page.page.next);
+            listing.advance(page.page.next)?;
         }
     }
     tracing::info!(by = caller.name(), command = call.spec.name, deleted, "a range of keys was deleted");

@@ -1,32 +1,38 @@
-//! Publish and subscribe on one node. A message is an entry that lives for a second, under `pubsub:<channel>:<number>`; one listener of
-//! the change feed hands it to the node's subscribers. So it reaches all nodes in one order, and a token's prefixes hold for channels.
+//! The subscribers of one node, and the task that delivers messages to them. That task watches the change feed, so a message reaches the
+//! subscribers of all nodes in the same order.
 
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
-    sync::Arc,
-    time::Duration,
+    collections::{HashMap, HashSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use kvstore_service::{Budget, Caller, Listener, ServiceError, Session};
-use kvstore_types::{ChangeEvent, Entry, Key, Revision, limits::KEY_CHARS_MAX};
+use kvstore_service::{Budget, Caller, Channel, Listener, Reservation, ServiceError, Session};
+use kvstore_types::{Entry, Revision};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::watch;
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
-use crate::{databases::MESSAGES, error::Failure, escape, glob::Glob, limits::MAILBOX_BYTES_MAX, reply::Reply};
+use crate::{
+    error::Failure,
+    escape,
+    glob::Glob,
+    mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, Message},
+};
 
-/// Room is left for the prefix, a colon and the number, which is below the keys of a batch.
-const CHANNEL_CHARS_MAX: usize = KEY_CHARS_MAX - MESSAGES.len() - 6;
-/// How long the listener outlives its last subscriber.
-const LISTEN_WAIT: Duration = Duration::from_secs(30);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The longest wait for changes. A connection that needs the delivery task to catch up makes it read at most this much of the log again.
+const LISTEN_WAIT: Duration = Duration::from_millis(250);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// How long a message waits for memory before the slowest subscriber is disconnected.
+const MEMORY_WAIT: Duration = Duration::from_secs(2);
 
-/// The key of a message. The number tells those of one batch apart.
-pub(crate) fn message_key(channel: &[u8], number: usize) -> Result<Key, Failure> {
-    let text = (channel.len() <= CHANNEL_CHARS_MAX * 4).then(|| escape::to_text(channel));
-    let key =
-        text.filter(|text| text.chars().count() <= CHANNEL_CHARS_MAX).and_then(|text| Key::new(&format!("{MESSAGES}{text}:{number}")).ok());
-    key.ok_or_else(|| format!("ERR a channel's name has at most {CHANNEL_CHARS_MAX} characters").into())
+pub(crate) fn channel(name: &[u8]) -> Result<Channel, Failure> {
+    let channel = (name.len() <= Channel::NAME_CHARS_MAX * 4).then(|| Channel::new(&escape::to_text(name))).flatten();
+    channel.ok_or_else(|| format!("ERR a channel's name has at most {} characters", Channel::NAME_CHARS_MAX).into())
 }
 
 /// What can be subscribed to.
@@ -36,58 +42,35 @@ pub(crate) enum Topic {
     Pattern,
 }
 
-/// The messages that wait for a connection.
+/// One connection's subscription to one channel or pattern.
+pub(crate) struct Subscription {
+    id: u64,
+    mailbox: Arc<Mailbox>,
+    caller: Arc<Caller>,
+    pattern: Option<Bytes>,
+    /// Messages up to this revision were published before it began.
+    since: Revision,
+    /// The transactions that have counted this subscription and have not finished. Once it is closed, `PUBLISH` no longer counts it.
+    pub(crate) publishers: TaskTracker,
+    is_cancelled: AtomicBool,
+}
+
+/// The subscriptions that a transaction has counted, by their id. None of them can end before the transaction drops this.
 #[derive(Default)]
-pub(crate) struct Mailbox {
-    queue: Mutex<Queue>,
-    pub(crate) filled: Notify,
-}
-
-#[derive(Default)]
-struct Queue {
-    messages: VecDeque<Reply>,
-    bytes: usize,
-    has_gap: bool,
-}
-
-/// A subscriber has missed a message, and is disconnected so that it knows.
-pub(crate) struct Gap;
-
-impl Mailbox {
-    pub(crate) fn take(&self) -> Result<Option<Reply>, Gap> {
-        let mut queue = self.queue.lock();
-        let message = queue.messages.pop_front();
-        queue.bytes -= message.as_ref().map_or(0, Reply::weight);
-        if queue.has_gap { Err(Gap) } else { Ok(message) }
-    }
-
-    fn put(&self, message: Result<Reply, Gap>) {
-        let mut queue = self.queue.lock();
-        match message {
-            Ok(message) if !queue.has_gap && queue.bytes < MAILBOX_BYTES_MAX => {
-                queue.bytes += message.weight();
-                queue.messages.push_back(message);
-            }
-            _ => *queue = Queue { has_gap: true, ..Queue::default() },
-        }
-        self.filled.notify_one();
-    }
-}
-
-#[derive(Clone)]
-pub(crate) struct Subscriber {
-    pub(crate) mailbox: Arc<Mailbox>,
-    pub(crate) caller: Arc<Caller>,
-    /// Messages up to this revision were published before it subscribed.
-    pub(crate) since: Revision,
-}
+pub(crate) struct Counted(HashMap<u64, TaskTrackerToken>);
 
 /// The subscribers of a node.
-#[derive(Default)]
-pub(crate) struct Channels(Mutex<Registry>);
+pub(crate) struct Channels {
+    registry: Mutex<Registry>,
+    budget: Budget,
+    last_id: AtomicU64,
+    /// The last log record whose messages are in the mailboxes, and the last one that a connection waits for.
+    delivered: watch::Sender<u64>,
+    awaited: watch::Sender<u64>,
+}
 
-/// Subscribers by a name, then by the id of their connection.
-type Subscribers = HashMap<Bytes, HashMap<u64, Subscriber>>;
+/// Subscriptions by a name, then by the id of their connection.
+type Subscribers = HashMap<Bytes, HashMap<u64, Arc<Subscription>>>;
 
 #[derive(Default)]
 struct Registry {
@@ -104,69 +87,121 @@ impl Registry {
         }
     }
 
-    fn all(&self) -> impl Iterator<Item = (&u64, &Subscriber)> {
+    fn all(&self) -> impl Iterator<Item = (&u64, &Arc<Subscription>)> {
         self.channels.values().chain(self.patterns.values()).flatten()
     }
 }
 
 impl Channels {
-    /// Each message that is published from now on reaches the subscriber. Over a store without a change feed there are none.
-    pub(crate) fn subscribe(
-        self: &Arc<Self>,
-        session: &Session<'_>,
-        (topic, name): (Topic, Bytes),
-        (id, subscriber): (u64, Subscriber),
-    ) -> Result<(), ServiceError> {
-        let mut registry = self.0.lock();
-        if !registry.is_listening && session.keeps_changes() {
-            tokio::spawn(Arc::clone(self).listen(session.listen_for_all(MESSAGES)?, session.budget().clone()));
-            registry.is_listening = true;
-        }
-        registry.of(topic).entry(name).or_default().entry(id).or_insert(subscriber);
-        Ok(())
+    pub(crate) fn new(budget: Budget) -> Self {
+        let [delivered, awaited] = [0; 2].map(watch::Sender::new);
+        Self { registry: Mutex::default(), budget, last_id: AtomicU64::new(0), delivered, awaited }
     }
 
-    pub(crate) fn unsubscribe(&self, topic: Topic, name: &Bytes, id: u64) {
-        let mut registry = self.0.lock();
+    /// Each message that is published from now on reaches the mailbox. Over a store without a change feed there are none.
+    pub(crate) fn subscribe(
+        self: &Arc<Self>,
+        (session, caller): (&Session<'_>, &Arc<Caller>),
+        (topic, name): (Topic, Bytes),
+        (connection, mailbox): (u64, &Arc<Mailbox>),
+    ) -> Result<Arc<Subscription>, ServiceError> {
+        let mut registry = self.registry.lock();
+        if !registry.is_listening && session.keeps_changes() {
+            tokio::spawn(Arc::clone(self).listen(session.listen_for_messages()?));
+            registry.is_listening = true;
+        }
+        let subscription = Subscription {
+            id: self.last_id.fetch_add(1, Ordering::Relaxed),
+            mailbox: Arc::clone(mailbox),
+            caller: Arc::clone(caller),
+            pattern: (topic == Topic::Pattern).then(|| name.clone()),
+            since: session.applied_revision(),
+            publishers: TaskTracker::new(),
+            is_cancelled: AtomicBool::new(false),
+        };
+        Ok(Arc::clone(registry.of(topic).entry(name).or_default().entry(connection).or_insert_with(|| Arc::new(subscription))))
+    }
+
+    /// After this call, the subscription adds no more messages to its mailbox.
+    pub(crate) fn unsubscribe(&self, topic: Topic, name: &Bytes, connection: u64) {
+        let mut registry = self.registry.lock();
         let subscribers = registry.of(topic);
-        if subscribers.get_mut(name).is_some_and(|of_name| of_name.remove(&id).is_some() && of_name.is_empty()) {
+        let Some(of_name) = subscribers.get_mut(name) else { return };
+        if let Some(subscription) = of_name.remove(&connection) {
+            subscription.is_cancelled.store(true, Ordering::Relaxed);
+        }
+        if of_name.is_empty() {
             subscribers.remove(name);
         }
     }
 
     pub(crate) fn names(&self, topic: Topic) -> Vec<Bytes> {
-        self.0.lock().of(topic).keys().cloned().collect()
+        self.registry.lock().of(topic).keys().cloned().collect()
+    }
+
+    pub(crate) fn name_count(&self, topic: Topic) -> usize {
+        self.registry.lock().of(topic).len()
     }
 
     pub(crate) fn subscribers(&self, channel: &Bytes) -> usize {
-        self.0.lock().channels.get(channel).map_or(0, HashMap::len)
+        self.registry.lock().channels.get(channel).map_or(0, HashMap::len)
     }
 
     pub(crate) fn subscriber_ids(&self) -> HashSet<u64> {
-        self.0.lock().all().map(|(id, _)| *id).collect()
+        self.registry.lock().all().map(|(id, _)| *id).collect()
     }
 
-    /// The subscribers that get a message, each with the pattern by which it does.
-    pub(crate) fn receivers(&self, channel: &[u8], key: &Key) -> Vec<(Option<Bytes>, Subscriber)> {
-        let registry = self.0.lock();
-        let by_name = registry.channels.get(channel).map(|subscribers| (None, subscribers));
-        let patterns = registry.patterns.iter().filter(|(pattern, _)| Glob::new(pattern).is_ok_and(|pattern| pattern.matches(channel)));
-        let all = by_name.into_iter().chain(patterns.map(|(pattern, subscribers)| (Some(pattern), subscribers)));
-        let all = all.flat_map(|(pattern, subscribers)| subscribers.values().map(move |subscriber| (pattern, subscriber)));
-        all.filter(|(_, subscriber)| subscriber.caller.may_read(key))
-            .map(|(pattern, subscriber)| (pattern.cloned(), subscriber.clone()))
-            .collect()
+    /// Counts the subscriptions that will receive a message if its transaction commits.
+    pub(crate) fn count_receivers(&self, name: &[u8], channel: &Channel, counted: &mut Counted) -> usize {
+        let will_receive = |subscription: &Arc<Subscription>| {
+            // The token is taken before the check. Either the subscriber waits for the token, or the check sees that it is leaving.
+            let token = subscription.publishers.token();
+            let is_open = !subscription.publishers.is_closed();
+            if is_open {
+                counted.0.insert(subscription.id, token);
+            }
+            is_open
+        };
+        self.receivers(name, channel).into_iter().filter(will_receive).count()
     }
 
-    async fn listen(self: Arc<Self>, mut listener: Listener, budget: Budget) {
-        loop {
-            let goes_on = match listener.next(LISTEN_WAIT).await {
+    /// Waits until the messages up to a log record are in their mailboxes.
+    pub(crate) async fn wait_until_delivered(&self, record: u64) {
+        self.awaited.send_if_modified(|awaited| std::mem::replace(awaited, record.max(*awaited)) < record);
+        let _ = self.delivered.subscribe().wait_for(|delivered| *delivered >= record).await;
+    }
+
+    fn receivers(&self, name: &[u8], channel: &Channel) -> Vec<Arc<Subscription>> {
+        let registry = self.registry.lock();
+        let patterns = registry.patterns.iter().filter(|(pattern, _)| Glob::new(pattern).is_ok_and(|pattern| pattern.matches(name)));
+        let all = registry.channels.get(name).into_iter().chain(patterns.map(|(_, subscribers)| subscribers)).flat_map(HashMap::values);
+        all.filter(|subscription| subscription.caller.may_read(channel.permission_key())).cloned().collect()
+    }
+
+    /// Delivers messages until no subscriber is left, or until the change feed fails with an error that is not retryable, as it does
+    /// on a node that was removed from its cluster. The remaining subscribers are then disconnected.
+    async fn listen(self: Arc<Self>, mut listener: Listener) {
+        let mut awaited = self.awaited.subscribe();
+        for round in 1.. {
+            let record = listener.place().feed.record;
+            self.delivered.send_replace(record);
+            // A waiting read only reports its progress when it finds a message, so it is replaced by one that does not wait.
+            let page = if *awaited.borrow_and_update() > record {
+                listener.next(Duration::ZERO).await
+            } else {
+                tokio::select! {
+                    biased;
+                    page = listener.next(LISTEN_WAIT) => page,
+                    _ = awaited.changed() => continue,
+                }
+            };
+            let can_continue = match page {
                 Ok(Some(page)) => {
-                    for event in page.events {
-                        if let ChangeEvent::Put(entry) = event {
-                            self.deliver(&entry, &budget);
-                        }
+                    for (channel, entry) in Channel::messages(&page.events) {
+                        self.deliver(&channel, entry, round).await;
                     }
+                    // The connections must get a chance to send these messages before the next round checks their limits.
+                    tokio::task::yield_now().await;
                     true
                 }
                 Err(error) if error.is_retryable() => {
@@ -175,28 +210,47 @@ impl Channels {
                 }
                 Ok(None) | Err(_) => false,
             };
-            let mut registry = self.0.lock();
-            if !goes_on || registry.all().next().is_none() {
-                registry.all().for_each(|(_, subscriber)| subscriber.mailbox.put(Err(Gap)));
+            let mut registry = self.registry.lock();
+            if !can_continue || registry.all().next().is_none() {
+                registry.all().for_each(|(_, subscription)| subscription.mailbox.fail());
                 registry.is_listening = false;
                 return;
             }
         }
     }
 
-    fn deliver(&self, entry: &Entry, budget: &Budget) {
-        let Some((channel, _)) = entry.key.as_str().strip_prefix(MESSAGES).and_then(|rest| rest.rsplit_once(':')) else { return };
-        let (channel, text) = (Bytes::from(escape::to_bytes(channel)), entry.value.as_deref().unwrap_or_default());
-        let mut copy = None;
-        for (pattern, subscriber) in self.receivers(&channel, &entry.key) {
-            if entry.header.revision <= subscriber.since {
-                continue;
+    async fn deliver(&self, channel: &Channel, entry: &Entry, round: u64) {
+        let (name, payload) = (Bytes::from(escape::to_bytes(channel.name())), entry.value.as_deref().unwrap_or_default());
+        let mut receivers = self.receivers(&name, channel);
+        receivers.retain(|subscription| entry.header.revision > subscription.since);
+        if receivers.is_empty() {
+            return;
+        }
+        let Some(share) = self.reserve(name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES).await else {
+            return receivers.iter().for_each(|subscription| subscription.mailbox.fail());
+        };
+        // The payload is copied, because otherwise an unread message would keep its whole page of changes in memory.
+        let message = Arc::new(Message { channel: name, payload: Bytes::copy_from_slice(payload), share });
+        for subscription in receivers {
+            subscription.mailbox.put((subscription.pattern.clone(), Arc::clone(&message)), round, &subscription.is_cancelled);
+        }
+        tokio::task::consume_budget().await;
+    }
+
+    /// Reserves memory for a message. If none becomes free, the subscribers with the longest queues are disconnected.
+    async fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        let started = Instant::now();
+        loop {
+            if let Some(share) = self.budget.reserve(bytes as u64) {
+                return Some(share);
             }
-            // A copy, or an unread message would keep its whole page of changes.
-            let text = copy.get_or_insert_with(|| budget.reserve(text.len() as u64).map(|share| share.hold(Bytes::copy_from_slice(text))));
-            let head = pattern.map_or_else(|| vec![Reply::bulk("message")], |pattern| vec![Reply::bulk("pmessage"), Reply::Bulk(pattern)]);
-            let message = text.clone().map(|text| Reply::Push([head, vec![Reply::Bulk(channel.clone()), Reply::Bulk(text)]].concat()));
-            subscriber.mailbox.put(message.ok_or(Gap));
+            if started.elapsed() < MEMORY_WAIT {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            } else {
+                let registry = self.registry.lock();
+                let longest = registry.all().map(|(_, subscription)| &subscription.mailbox).max_by_key(|mailbox| mailbox.bytes());
+                longest.filter(|mailbox| mailbox.bytes() > 0)?.fail();
+            }
         }
     }
 }

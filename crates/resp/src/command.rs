@@ -1,19 +1,26 @@
 //! What a command is: its row in the table, and the context in which it runs. It knows no command in particular.
 
-use std::{collections::HashMap, sync::Arc, time::Instant};
+use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use kvstore_service::{Need, View};
 use kvstore_types::Key;
 
 use crate::{
+    channels::Counted,
     client::Client,
     databases::Database,
-    error::{Failure, NOT_INTEGER, TOO_LONG},
+    deadline::Deadline,
+    error::{Failure, NOT_INTEGER},
+    hash_cache::HashCache,
+    memory_meter::MemoryMeter,
     node::Node,
     numbers::integer,
     reply::Reply,
 };
+
+/// Copying this many bytes counts as one step of work.
+const STEP_BYTES: usize = 256;
 
 pub(crate) type Answer = Result<Reply, Failure>;
 
@@ -50,6 +57,8 @@ pub(crate) enum Kind {
 pub(crate) enum Keys {
     None,
     First,
+    /// The argument after a subcommand.
+    Second,
     FirstTwo,
     All,
     /// Keys and values in turn.
@@ -85,10 +94,20 @@ impl Spec {
         matches!(self.kind, Kind::Transfer | Kind::Listing | Kind::Flush | Kind::Script) || self.name == "select"
     }
 
+    /// Whether it is one of the hash commands, which work on the hash cache.
+    pub(crate) fn is_on_hash(&self) -> bool {
+        self.keys == Keys::First && self.name.starts_with('h')
+    }
+
+    /// Whether it only concerns the presence, type or TTL of its keys.
+    fn ignores_value(&self) -> bool {
+        matches!(self.name, "exists" | "touch" | "type" | "ttl" | "pttl" | "persist") || self.name.contains("expire")
+    }
+
     /// How many keys a call with so many arguments, its name included, has at most.
     pub(crate) const fn keys_max(&self, arguments: usize) -> usize {
         match self.keys {
-            Keys::None | Keys::First => 1,
+            Keys::None | Keys::First | Keys::Second => 1,
             Keys::FirstTwo => 2,
             Keys::Pairs => arguments / 2,
             Keys::All | Keys::Counted => arguments,
@@ -100,6 +119,7 @@ impl Spec {
         let (skipped, step, count) = match self.keys {
             Keys::None => (0, 1, 0),
             Keys::First => (0, 1, 1),
+            Keys::Second => (1, 1, 1),
             Keys::FirstTwo => (0, 1, 2),
             Keys::All => (0, 1, usize::MAX),
             Keys::Pairs => (0, 2, usize::MAX),
@@ -117,6 +137,20 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// An estimate of its work, in small operations.
+    pub(crate) fn steps(&self) -> usize {
+        let bytes: usize = self.arguments.iter().map(Bytes::len).sum();
+        let extra = match (self.spec.name, &*self.arguments) {
+            // Each byte of the pattern can be compared with each byte of the hash.
+            ("hscan", _) => bytes,
+            ("setrange", [_, offset, _]) => {
+                integer(offset).and_then(|offset| u32::try_from(offset).ok()).unwrap_or(0) as usize / STEP_BYTES
+            }
+            _ => 0,
+        };
+        1 + self.arguments.len() / 4 + bytes / STEP_BYTES + extra
+    }
+
     /// Its keys. One that is not valid is left to the handler, which refuses it.
     pub(crate) fn keys(&self, database: Database) -> impl Iterator<Item = (Key, Need)> {
         let answers_value = || self.arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"get"));
@@ -153,14 +187,23 @@ impl Table {
     }
 }
 
+/// The state that the commands of one transaction, or of one group of reads, share in addition to their view.
+#[derive(Default)]
+pub(crate) struct RunState {
+    pub(crate) hashes: HashCache,
+    /// The memory of the replies so far.
+    pub(crate) meter: MemoryMeter,
+    pub(crate) counted: Counted,
+}
+
 /// What a command works on.
 pub(crate) struct Context<'a> {
     pub(crate) node: &'a Node,
     pub(crate) table: &'static Table,
     pub(crate) client: &'a mut Arc<Client>,
     pub(crate) view: &'a mut View,
-    /// When a script or a listing gives up.
-    pub(crate) deadline: Instant,
+    pub(crate) state: &'a mut RunState,
+    pub(crate) deadline: &'a Deadline,
 }
 
 impl Context<'_> {
@@ -169,8 +212,9 @@ impl Context<'_> {
         Arc::make_mut(self.client)
     }
 
-    /// The key of a name in the client's database.
+    /// The key of a name in the client's database. It also checks the deadline, because every loop over keys calls it.
     pub(crate) fn key(&self, name: &[u8]) -> Result<Key, Failure> {
+        self.check_deadline()?;
         self.client.database.key(name)
     }
 
@@ -180,18 +224,39 @@ impl Context<'_> {
     }
 
     pub(crate) fn check_deadline(&self) -> Result<(), Failure> {
-        if Instant::now() < self.deadline { Ok(()) } else { Err(TOO_LONG) }
+        self.deadline.check()
+    }
+
+    /// Counts memory that the command's reply needs. A command calls this while it builds a reply that can be large.
+    pub(crate) fn charge(&mut self, bytes: usize) -> Result<(), Failure> {
+        self.state.meter.add(&self.node.reply_budget, bytes)
     }
 
     /// Runs a step whole or not at all.
     pub(crate) fn atomically<T, E>(&mut self, step: impl FnOnce(&mut Context<'_>) -> Result<T, E>) -> Result<T, E> {
-        let Self { node, table, client, view, deadline } = self;
-        view.atomically(|view| step(&mut Context { node, table, client, view, deadline: *deadline }))
+        let Self { node, table, client, view, state, deadline } = self;
+        view.atomically(|view| step(&mut Context { node, table, client, view, state, deadline }))
     }
 
     /// Runs a command whole or not at all.
     pub(crate) fn call(&mut self, spec: &Spec, arguments: &[Bytes]) -> Answer {
+        if spec.is_on_hash() {
+            return (spec.handler)(self, arguments);
+        }
+        // This must happen before the savepoint. Otherwise a failure of the command would also undo the earlier changes to the hashes.
+        self.write_hashes_for(spec, arguments)?;
         self.atomically(|context| (spec.handler)(context, arguments))
+    }
+
+    /// Writes back the cached hashes that a command can see or overwrite.
+    fn write_hashes_for(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<(), Failure> {
+        let (hashes, database) = (&mut self.state.hashes, self.client.database);
+        match spec.kind {
+            _ if hashes.is_empty() || spec.ignores_value() => Ok(()),
+            Kind::Script => hashes.write_all(self.view),
+            Kind::Transfer | Kind::Flush => hashes.evict_all(self.view),
+            _ => spec.names(arguments).filter_map(|name| database.key(name).ok()).try_for_each(|key| hashes.evict(self.view, &key)),
+        }
     }
 }
 

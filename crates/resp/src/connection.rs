@@ -1,16 +1,23 @@
 //! `Connection`: a client's state between its commands, and the way of each reply: to the metrics, the request log and the socket.
 
-use std::{collections::HashSet, io, ops::Range, sync::Arc, time::Instant};
+use std::{
+    collections::HashMap,
+    io,
+    ops::Range,
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
+};
 
 use bytes::Bytes;
 use kvstore_service::{Caller, CallerCache, Reservation};
 use kvstore_types::{Key, Revision};
 
 use crate::{
-    channels::{Mailbox, Topic},
+    channels::{Subscription, Topic},
     client::{Client, Replies},
     command::{Answer, Call, Keys, Spec},
     error::{Failure, shown},
+    mailbox::Mailbox,
     metrics::Metrics,
     node::Node,
     reply::Reply,
@@ -81,7 +88,7 @@ pub(crate) struct Subscriptions {
     /// The connection ends with its rights.
     pub(crate) caller: Arc<Caller>,
     pub(crate) mailbox: Arc<Mailbox>,
-    pub(crate) topics: HashSet<(Topic, Bytes)>,
+    pub(crate) topics: HashMap<(Topic, Bytes), Arc<Subscription>>,
 }
 
 pub(crate) struct Connection<'a> {
@@ -120,6 +127,9 @@ impl Connection<'_> {
         let reply = answer.unwrap_or_else(Failure::into_reply);
         let error = if let Reply::Error(text) = &reply { text.split(|byte| *byte == b' ').next() } else { None };
         self.metrics.count(request.place, error.is_some(), 1);
+        if error.is_some() {
+            self.node.stats.errors.fetch_add(1, Ordering::Relaxed);
+        }
         self.log(request, error);
         let takes_reply = self.client.replies == Replies::On || Arc::make_mut(&mut self.client).takes_reply();
         if takes_reply { self.socket.send(reply, self.client.version).await } else { Ok(()) }
@@ -147,7 +157,7 @@ impl Connection<'_> {
     }
 
     pub(crate) fn unsubscribe_all(&mut self) {
-        for (topic, name) in self.subscriptions.take().into_iter().flat_map(|subscriptions| subscriptions.topics) {
+        for (topic, name) in self.subscriptions.take().into_iter().flat_map(|subscriptions| subscriptions.topics.into_keys()) {
             self.node.channels.unsubscribe(topic, &name, self.client.id);
         }
     }

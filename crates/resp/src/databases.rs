@@ -11,9 +11,6 @@ use crate::{
     numbers::integer,
 };
 
-/// What the keys of published messages begin with. They belong to no database.
-pub(crate) const MESSAGES: &str = "pubsub:";
-
 const PREFIXES: [&str; DATABASES as usize] =
     ["", "db1:", "db2:", "db3:", "db4:", "db5:", "db6:", "db7:", "db8:", "db9:", "db10:", "db11:", "db12:", "db13:", "db14:", "db15:"];
 
@@ -60,9 +57,9 @@ impl Database {
         escape::to_bytes(key.as_str().strip_prefix(self.prefix()).unwrap_or_default())
     }
 
-    /// The prefix by which a key in this database's range belongs elsewhere.
-    pub(crate) fn foreign_prefix(self, key: &Key) -> Option<&'static str> {
-        let may_be = self.0 == 0 && matches!(key.as_bytes(), [b'd', b'b', ..] | [b'p', b'u', ..]);
-        may_be.then(|| PREFIXES.into_iter().skip(1).chain([MESSAGES]).find(|prefix| key.as_str().starts_with(prefix))).flatten()
+    /// The database that a key belongs to. For a prefix, it is the database of all keys with that prefix, or 0 if they can differ.
+    pub(crate) fn of(text: &str) -> Self {
+        let other = text.starts_with("db").then(|| Self::all().skip(1).find(|database| text.starts_with(database.prefix())));
+        other.flatten().unwrap_or_default()
     }
 }

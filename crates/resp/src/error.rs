@@ -15,6 +15,7 @@ pub(crate) const WRONG_TYPE: Failure = Failure::text("WRONGTYPE Operation agains
 pub(crate) const NO_AUTH: Failure = Failure::text("NOAUTH Authentication required.");
 pub(crate) const TOO_LONG: Failure = Failure::Limit("it has run for too long, and was undone");
 pub(crate) const REPLY_TOO_LARGE: Failure = Failure::Limit("the reply is too large; ask for less at a time");
+pub(crate) const ABANDONED: Failure = Failure::Limit("the command was stopped because the client closed the connection");
 
 /// Why a command failed.
 #[derive(Debug, Clone)]
@@ -53,6 +54,9 @@ impl Failure {
             }
             ViewError::Service(ServiceError::RightsEnded) => NO_AUTH.into_text(),
             ViewError::Service(error @ ServiceError::Forbidden { .. }) => format!("NOPERM {error}"),
+            ViewError::Service(error) if error.is_too_large_to_read() => {
+                format!("ERR {error}; use fewer keys at a time, or increase --memory-mb")
+            }
             error => format!("ERR {error}"),
         }
     }
@@ -75,14 +79,10 @@ impl Failure {
         }
     }
 
-    /// Whether a command failed for the room that those before it in its transaction have taken.
+    /// Whether a command failed because of the time or memory that earlier commands of its transaction have used.
     pub(crate) fn is_for_want_of_room(&self) -> bool {
-        let Self::Refused(error) = self else { return false };
-        !matches!(&**error, ViewError::Service(error) if !error.may_succeed_in_parts())
-    }
-
-    pub(crate) fn is_too_large_to_read(&self) -> bool {
-        matches!(self, Self::Refused(error) if matches!(&**error, ViewError::Service(error) if error.is_too_large_to_read()))
+        let Self::Refused(error) = self else { return matches!(self, Self::Limit(_)) };
+        !matches!(&**error, ViewError::Service(error) if !error.may_succeed_in_parts() && !error.is_too_large_to_read())
     }
 
     /// The memory that it keeps, about. A script's error is as long as the script likes.
@@ -100,6 +100,8 @@ const fn first_word(refusal: &Refusal) -> &'static str {
         (RefusalClass::NoSpace, _) => "OOM",
         (_, Reason::DatabaseReadOnly | Reason::DataDamaged) => "READONLY",
         (_, Reason::NoLeader | Reason::NoMajority | Reason::LeaderUnreachable | Reason::NodeBehind | Reason::NodeRemoved) => "CLUSTERDOWN",
+        // This node can no longer serve requests, so the client must use another one.
+        _ if !refusal.is_retryable() => "CLUSTERDOWN",
         _ => "TRYAGAIN",
     }
 }

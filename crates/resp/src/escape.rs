@@ -30,8 +30,13 @@ pub(crate) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
     Cow::Owned(text)
 }
 
+/// Whether [`to_bytes`] may return something other than the bytes of the text.
+pub(crate) fn has_escapes(text: &str) -> bool {
+    text.as_bytes().contains(&LEAD)
+}
+
 pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
-    if !text.as_bytes().contains(&LEAD) {
+    if !has_escapes(text) {
         return text.into();
     }
     let mut bytes = Vec::with_capacity(text.len());

@@ -13,7 +13,7 @@ use crate::{
     command::{Answer, Call, Context, Kind},
     connection::{Connection, Queue, Watched},
     error::Failure,
-    limits::{RETRIES_MAX, TRANSACTION_TIME_MAX},
+    limits::RETRIES_MAX,
     reply::Reply,
     runs::{Answers, Plan},
 };
@@ -99,16 +99,16 @@ impl Connection<'_> {
         }
         let changes_client = calls.iter().any(|call| matches!(call.spec.kind, Kind::Session | Kind::Plain));
         let keys = watched.iter().map(|(key, _)| key.clone()).collect();
-        let plan = Plan { calls: calls.into(), watched: keys, retries: RETRIES_MAX, time: TRANSACTION_TIME_MAX };
+        let plan = Plan { calls: calls.into(), watched: keys, retries: RETRIES_MAX };
         let body = move |context: &mut Context<'_>, calls: &[Call]| {
             for (key, revision) in &watched {
                 if !context.view.is_unchanged(key, *revision)? {
                     return Ok(Answers::new(vec![Ok(Reply::NullArray)]));
                 }
             }
-            let Answers { all, share } = Answers::of(context, calls, |failure| !matches!(failure, Failure::Text(_)))?;
+            let Answers { all, meter } = Answers::of(context, calls, |failure| !matches!(failure, Failure::Text(_)))?;
             let replies = all.into_iter().map(|answer| answer.unwrap_or_else(Failure::into_reply)).collect();
-            Ok(Answers { all: vec![Ok(Reply::Array(replies))], share })
+            Ok(Answers { all: vec![Ok(Reply::Array(replies))], meter })
         };
         let answers = self.transact(session, caller, plan, body).await?.ok_or(Reason::Contention)?;
         if changes_client {

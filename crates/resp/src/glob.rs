@@ -1,6 +1,9 @@
 //! Redis's glob patterns: `*`, `?`, `[a-z]`, `[^a]` and `\`, over bytes.
 
-use crate::{error::Failure, limits::PATTERN_BYTES_MAX};
+use crate::{deadline::Deadline, error::Failure, limits::PATTERN_BYTES_MAX};
+
+/// A match checks its deadline after backtracking this many times.
+const CHECK_EVERY_BACKTRACKS: usize = 64;
 
 /// A pattern of a bounded length. Matching backtracks to the last `*` alone, so it is never exponential.
 #[derive(Debug, Clone, Copy)]
@@ -31,11 +34,20 @@ impl<'a> Glob<'a> {
         literal.utf8_chunks().next().map_or("", |chunk| chunk.valid()).to_owned()
     }
 
-    pub(crate) fn matches(self, mut name: &[u8]) -> bool {
-        let (mut pattern, mut last_star) = (self.0, None);
+    pub(crate) fn matches(self, name: &[u8]) -> bool {
+        self.search(name, || Ok(())).unwrap_or(false)
+    }
+
+    /// Like [`Self::matches`], for callers with long or many names. The time of a match can be the product of the two lengths.
+    pub(crate) fn matches_before(self, name: &[u8], deadline: &Deadline) -> Result<bool, Failure> {
+        self.search(name, || deadline.check())
+    }
+
+    fn search(self, mut name: &[u8], check: impl Fn() -> Result<(), Failure>) -> Result<bool, Failure> {
+        let (mut pattern, mut last_star, mut backtracks) = (self.0, None, 0_usize);
         loop {
             match (pattern, name) {
-                ([b'*'], _) | ([], []) => return true,
+                ([b'*'], _) | ([], []) => return Ok(true),
                 ([b'*', after @ ..], _) => {
                     (pattern, last_star) = (after, Some((after, name)));
                     continue;
@@ -48,7 +60,11 @@ impl<'a> Glob<'a> {
                 }
                 (_, []) => {}
             }
-            let Some((after, [_, rest @ ..])) = last_star else { return false };
+            let Some((after, [_, rest @ ..])) = last_star else { return Ok(false) };
+            backtracks += 1;
+            if backtracks.is_multiple_of(CHECK_EVERY_BACKTRACKS) {
+                check()?;
+            }
             (pattern, name, last_star) = (after, rest, Some((after, rest)));
         }
     }

@@ -28,12 +28,18 @@ pub(crate) const SEND_BYTES: usize = 64 << 10;
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time in which a client must go on reading its replies.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same for a client whose unsent replies do not fit into the memory budget.
+pub(crate) const SEND_TIMEOUT_WITHOUT_MEMORY: Duration = Duration::from_secs(1);
+/// How long a listing continues after its client has stopped sending. The client may have closed only its sending side.
+pub(crate) const DISCONNECT_GRACE: Duration = Duration::from_secs(2);
+/// How long the reads of a pipeline keep a thread before other clients can use it.
+pub(crate) const READ_SLICE_TIME: Duration = Duration::from_millis(50);
 
 /// Repeats of a transaction that conflicts with HTTP's writes or with other nodes.
 pub(crate) const RETRIES_MAX: u32 = 32;
-/// The same of increments, which the store can also compute by itself.
-pub(crate) const INCREMENT_RETRIES_MAX: u32 = 1;
-/// Time for one try of a script, or of EXEC.
+/// The same for commands that have an alternative: a group can be split, and the store can compute an increment or a new TTL.
+pub(crate) const RETRIES_BEFORE_FALLBACK: u32 = 1;
+/// Time for one attempt of a script, of EXEC, or of a group of pipelined writes.
 pub(crate) const TRANSACTION_TIME_MAX: Duration = Duration::from_secs(5);
 /// Time for KEYS or DBSIZE by themselves.
 pub(crate) const LISTING_TIME_MAX: Duration = Duration::from_secs(60);
@@ -46,7 +52,7 @@ pub(crate) const SCAN_KEYS_MIN: usize = 1_000;
 pub(crate) const SCAN_PAGES_MAX: usize = 20;
 /// Cursors of SCAN that a node keeps.
 pub(crate) const CURSORS_MAX: usize = 4_096;
-/// Bytes of the reply to KEYS.
+/// Bytes of the names that KEYS returns.
 pub(crate) const KEYS_BYTES_MAX: usize = 16 << 20;
 /// Bytes of a pattern, and of a client's name.
 pub(crate) const PATTERN_BYTES_MAX: usize = 1 << 10;
@@ -59,10 +65,12 @@ pub(crate) const SCRIPTS_MAX: usize = 1_000;
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 16 << 20;
 /// The heaps that a script is tried with, until it fits. All but the first come out of the memory budget.
 pub(crate) const SCRIPT_HEAPS_BYTES: [usize; 3] = [2 << 20, 16 << 20, 64 << 20];
-/// Levels of a table that a script returns or encodes.
-pub(crate) const TABLE_DEPTH_MAX: usize = 100;
+/// Levels of a table that a script returns, encodes or decodes. This is the default of `cjson` in Redis.
+pub(crate) const TABLE_DEPTH_MAX: usize = 1_000;
 
 /// Channels and patterns of a connection.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 10_000;
-/// A subscriber with this many bytes of unread messages is disconnected.
-pub(crate) const MAILBOX_BYTES_MAX: usize = 8 << 20;
+/// A subscriber with this many bytes of unread messages is disconnected, and so is one that takes no message while half as many arrive.
+pub(crate) const MAILBOX_BYTES_MAX: u64 = 32 << 20;
+/// How long a subscriber's command waits for earlier messages before the subscriber is disconnected.
+pub(crate) const DELIVERY_WAIT_MAX: Duration = Duration::from_secs(60);

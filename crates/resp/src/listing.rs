@@ -7,7 +7,8 @@ use kvstore_types::{Key, KeyRange, Projection, RangeQuery, limits::KEY_CHARS_MAX
 use crate::{databases::Database, error::Failure, escape};
 
 pub(crate) struct Listing {
-    database: Database,
+    /// `None` lists the keys of all databases.
+    database: Option<Database>,
     /// The prefixes that are left, the next one last. None lies within another.
     prefixes: Vec<String>,
     /// The last key that was examined.
@@ -17,12 +18,22 @@ pub(crate) struct Listing {
 impl Listing {
     /// The keys whose names begin with `start`, as far as the caller has this right over them.
     pub(crate) fn new(caller: &Caller, right: Right, database: Database, start: &str, after: Option<Key>) -> Result<Self, Failure> {
-        let wanted = [database.prefix(), &escape::to_text(start.as_bytes())].concat();
+        Self::with_prefix(caller, right, Some(database), &[database.prefix(), &escape::to_text(start.as_bytes())].concat(), after)
+    }
+
+    /// All keys that the caller may read.
+    pub(crate) fn of_all_databases(caller: &Caller) -> Result<Self, Failure> {
+        Self::with_prefix(caller, Right::Read, None, "", None)
+    }
+
+    fn with_prefix(caller: &Caller, right: Right, database: Option<Database>, wanted: &str, after: Option<Key>) -> Result<Self, Failure> {
         let within = |granted: &str| match granted {
-            _ if wanted.starts_with(granted) => Some(wanted.clone()),
-            _ => granted.starts_with(&wanted).then(|| granted.to_owned()),
+            _ if wanted.starts_with(granted) => Some(wanted.to_owned()),
+            _ => granted.starts_with(wanted).then(|| granted.to_owned()),
         };
         let mut prefixes: Vec<String> = caller.prefixes(right)?.into_iter().filter_map(within).collect();
+        // A prefix within another database has no keys to show, and skipping that database would move the cursor out of its range.
+        prefixes.retain(|prefix| database.is_none_or(|database| Database::of(prefix) == database));
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
         prefixes.retain(|prefix| after.as_ref().is_none_or(|after| after.as_str().starts_with(prefix) || after.as_str() < prefix.as_str()));
@@ -38,16 +49,24 @@ impl Listing {
 
     /// Whether a key of a page belongs to the database.
     pub(crate) fn shows(&self, key: &Key) -> bool {
-        self.database.foreign_prefix(key).is_none() && key.as_str() != self.database.prefix()
+        self.database.is_none_or(|database| Database::of(key.as_str()) == database && key.as_str() != database.prefix())
     }
 
-    /// Goes on after a page that names this key as its last, or ends its range.
-    pub(crate) fn advance(&mut self, next: Option<Key>) {
+    /// Continues after a page. `next` is the last key that the page examined, or `None` at the end of its range.
+    pub(crate) fn advance(&mut self, next: Option<Key>) -> Result<(), Failure> {
         let Some(next) = next else {
             self.after = self.prefixes.pop().and_then(|prefix| last_key_with(&prefix));
-            return;
+            return Ok(());
         };
-        self.after = Some(self.database.foreign_prefix(&next).and_then(last_key_with).unwrap_or(next));
+        let owner = Database::of(next.as_str());
+        let is_foreign = self.database.is_some_and(|database| database != owner);
+        let after = is_foreign.then(|| last_key_with(owner.prefix())).flatten().unwrap_or(next);
+        let is_in_range = self.prefixes.last().is_some_and(|prefix| after.as_str().starts_with(prefix));
+        if !is_in_range || self.after.as_ref().is_some_and(|before| after <= *before) {
+            return Err(Failure::Limit("the listing made no progress and was stopped; please report this bug"));
+        }
+        self.after = Some(after);
+        Ok(())
     }
 
     /// The key that a later listing goes on after; `None` at the end.

@@ -1,7 +1,11 @@
 //! The pipeline: cuts the commands of a turn into runs of one kind, admits each run once, and answers in the order of the commands. A
 //! read waits for the writes before it, and a write's reply for its sync.
 
-use std::{io, sync::Arc, time::Instant};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
+};
 
 use kvstore_service::{Caller, Demand, Session};
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
@@ -13,7 +17,7 @@ use crate::{
     command::{Call, Kind, Spec},
     commands::check_subcommand,
     connection::{Connection, Request},
-    error::Failure,
+    error::{ABANDONED, Failure},
     limits::{OTHER_ARGUMENTS_MAX, RUN_KEYS_MAX},
     reply::{Reply, Version},
     runs::Answers,
@@ -38,6 +42,7 @@ impl Connection<'_> {
             let began = Instant::now();
             let answered = self.answer_run(first, requests).await?;
             self.metrics.time(first.place, began.elapsed());
+            self.node.stats.commands.fetch_add(answered as u64, Ordering::Relaxed);
             requests = requests.get(answered..).unwrap_or_default();
         }
         Ok(())
@@ -123,10 +128,19 @@ impl Connection<'_> {
     async fn answer_others(&mut self, session: &Session<'_>, caller: &Arc<Caller>, run: &[Request<'_>], is_queued: bool) -> io::Result<()> {
         let Some((first, call)) = run.first().and_then(|first| Some((first, first.call()?))) else { return Ok(()) };
         let one = |answer| Ok(Answers::new(vec![answer]));
+        if !is_queued && matches!(call.spec.name, "ping" | "reset" | "quit") {
+            self.deliver_committed().await?;
+        }
         let answers = match (call.spec.kind, call.spec.name) {
             _ if is_queued => one(self.enqueue(call).inspect_err(|_| self.abort())),
+            (_, "unsubscribe") => Ok(Answers::new(self.unsubscribe(("unsubscribe", Topic::Channel), call.arguments).await?)),
+            (_, "punsubscribe") => Ok(Answers::new(self.unsubscribe(("punsubscribe", Topic::Pattern), call.arguments).await?)),
             (Kind::Mode, _) => self.change_mode(session, caller, call).await,
-            (Kind::Flush, _) => one(flush(session, caller, self.client.database, &call).await),
+            (Kind::Flush, _) => {
+                let answer = self.socket.while_connected(flush(session, caller, self.client.database, &call)).await;
+                self.is_ending |= answer.is_none();
+                one(answer.unwrap_or(Err(ABANDONED)))
+            }
             (_, "del" | "unlink") if call.arguments.len() > RUN_KEYS_MAX => {
                 one(delete_all(session, caller, self.client.database, &call).await)
             }
@@ -137,10 +151,10 @@ impl Connection<'_> {
             (_, "ping") if self.is_resp2_subscriber() && call.arguments.len() < 2 => {
                 one(Ok(Reply::Array(vec![Reply::bulk("pong"), Reply::Bulk(call.arguments.first().cloned().unwrap_or_default())])))
             }
-            (Kind::Plain | Kind::Session | Kind::Get | Kind::Read, _) => return self.read_all(session, caller, run).await,
-            (Kind::Write | Kind::Transfer | Kind::Listing | Kind::Script, _) => return self.transact_all(session, caller, run).await,
+            (Kind::Plain | Kind::Session | Kind::Get | Kind::Read | Kind::Listing, _) => return self.read_all(session, caller, run).await,
+            (Kind::Write | Kind::Transfer | Kind::Script, _) => return self.transact_all(session, caller, run).await,
         };
-        let Answers { all, share: _share } = answers.unwrap_or_else(|failure| Answers::new(vec![Err(failure)]));
+        let Answers { all, meter: _meter } = answers.unwrap_or_else(|failure| Answers::new(vec![Err(failure)]));
         let _waiting = session.pause();
         let mut all = all.into_iter();
         if let Some(answer) = all.next() {
@@ -158,7 +172,6 @@ impl Connection<'_> {
         let answer = match *name {
             "exec" => return self.exec(session, caller).await,
             "subscribe" | "psubscribe" => return self.subscribe(session, caller, topic, &arguments).map(Answers::new),
-            "unsubscribe" | "punsubscribe" => return Ok(Answers::new(self.unsubscribe(topic, arguments))),
             "multi" => self.multi(),
             "discard" => self.discard(),
             "watch" => self.watch(session, &arguments).await,

@@ -1,14 +1,17 @@
-//! `Recent`: a map with limits of entries and bytes, from which the oldest go first.
+//! A map with limits on entries and bytes that evicts the least recently used entry. Unlike the usual cache libraries, it never evicts a
+//! new entry first, which matters because a client uses a script or a cursor right after it was stored.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, HashMap},
     hash::Hash,
 };
 
 pub(crate) struct Recent<K, V> {
-    values: HashMap<K, V>,
-    /// Keys with the bytes of their values, the oldest first.
-    order: VecDeque<(K, usize)>,
+    /// Each value with the number of its last use.
+    values: HashMap<K, (V, u64)>,
+    /// The keys by their last use, each with the bytes of its value.
+    order: BTreeMap<u64, (K, usize)>,
+    uses: u64,
     bytes: usize,
     entries_max: usize,
     bytes_max: usize,
@@ -16,20 +19,24 @@ pub(crate) struct Recent<K, V> {
 
 impl<K: Hash + Eq + Clone, V: Clone> Recent<K, V> {
     pub(crate) fn new(entries_max: usize, bytes_max: usize) -> Self {
-        Self { values: HashMap::new(), order: VecDeque::new(), bytes: 0, entries_max, bytes_max }
+        Self { values: HashMap::new(), order: BTreeMap::new(), uses: 0, bytes: 0, entries_max, bytes_max }
     }
 
-    pub(crate) fn get(&self, key: &K) -> Option<V> {
-        self.values.get(key).cloned()
+    pub(crate) fn get(&mut self, key: &K) -> Option<V> {
+        let (value, last_use) = self.values.get_mut(key)?;
+        self.uses += 1;
+        let entry = self.order.remove(&std::mem::replace(last_use, self.uses))?;
+        self.order.insert(self.uses, entry);
+        Some(value.clone())
     }
 
     pub(crate) fn insert(&mut self, key: K, value: V, bytes: usize) {
-        if self.values.insert(key.clone(), value).is_none() {
-            self.order.push_back((key, bytes));
-            self.bytes += bytes;
-        }
+        self.uses += 1;
+        let replaced = self.values.insert(key.clone(), (value, self.uses)).and_then(|(_, last_use)| self.order.remove(&last_use));
+        self.bytes = self.bytes + bytes - replaced.map_or(0, |(_, bytes)| bytes);
+        self.order.insert(self.uses, (key, bytes));
         while (self.order.len() > self.entries_max || self.bytes > self.bytes_max)
-            && let Some((oldest, bytes)) = self.order.pop_front()
+            && let Some((_, (oldest, bytes))) = self.order.pop_first()
         {
             self.values.remove(&oldest);
             self.bytes -= bytes;

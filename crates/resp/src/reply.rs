@@ -19,8 +19,10 @@ pub(crate) enum Reply {
     Integer(i64),
     Double(f64),
     Bulk(Bytes),
-    /// Lines for people.
-    Text(Bytes),
+    /// An integer of any size, as digits.
+    BigNumber(Bytes),
+    /// Text for people, with the name of its format.
+    Verbatim([u8; 3], Bytes),
     Null,
     NullArray,
     Array(Vec<Self>),
@@ -49,6 +51,10 @@ impl Reply {
         Self::Bulk(bytes.into())
     }
 
+    pub(crate) fn text(text: String) -> Self {
+        Self::Verbatim(*b"txt", text.into())
+    }
+
     pub(crate) fn count(count: usize) -> Self {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
@@ -61,7 +67,9 @@ impl Reply {
     pub(crate) fn weight(&self) -> usize {
         size_of::<Self>()
             + match self {
-                Self::Status(bytes) | Self::Error(bytes) | Self::Bulk(bytes) | Self::Text(bytes) => bytes.len(),
+                Self::Status(bytes) | Self::Error(bytes) | Self::Bulk(bytes) | Self::BigNumber(bytes) | Self::Verbatim(_, bytes) => {
+                    bytes.len()
+                }
                 Self::Array(all) | Self::Set(all) | Self::Map(all) | Self::Push(all) => all.iter().map(Self::weight).sum(),
                 Self::Integer(_) | Self::Double(_) | Self::Null | Self::NullArray => 0,
             }
@@ -79,12 +87,14 @@ impl Reply {
             Self::Null | Self::NullArray if is_resp3 => return write_line(out, b'_', b""),
             Self::Null => return write_line(out, b'$', b"-1"),
             Self::NullArray => return write_line(out, b'*', b"-1"),
-            Self::Text(bytes) if is_resp3 => {
+            Self::BigNumber(digits) if is_resp3 => return write_line(out, b'(', &digits),
+            Self::Verbatim(format, bytes) if is_resp3 => {
                 write_length(out, b'=', bytes.len() + 4);
-                out.extend_from_slice(b"txt:");
+                out.extend_from_slice(&format);
+                out.push(b':');
                 return Body::Bytes(bytes);
             }
-            Self::Bulk(bytes) | Self::Text(bytes) => {
+            Self::Bulk(bytes) | Self::BigNumber(bytes) | Self::Verbatim(_, bytes) => {
                 write_length(out, b'$', bytes.len());
                 return Body::Bytes(bytes);
             }

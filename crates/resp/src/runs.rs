@@ -1,55 +1,53 @@
-//! The ways in which a run of commands of one kind reaches the service: GETs straight from the entry cache, other reads from one snapshot,
-//! plain puts as one batch, and all other writes as one transaction. So a run of writes costs one sync.
+//! How a group of pipelined writes reaches the service. Plain puts are one batch, and all other writes are one transaction, so a group costs
+//! one sync.
 
-use std::{
-    io,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{io, sync::Arc, time::Instant};
 
-use bytes::Bytes;
-use kvstore_service::{BatchAnswer, BatchItem, Caller, Need, Reason, Reservation, Session, Transaction};
-use kvstore_types::{Edit, Expiry, Item, Key, Mutation, Patch, Unfit, WriteBatch};
+use kvstore_service::{BatchAnswer, BatchItem, Caller, Need, Reason, Session, Transaction, View};
+use kvstore_types::{Edit, Expiry, Key, Patch, Unfit};
 
 use crate::{
-    command::{Answer, Call, Context, Kind, whole_number},
-    commands::{TABLE, increment_of, plain_puts},
+    command::{Answer, Call, Context, RunState, whole_number},
+    commands::{TABLE, increment_of, plain_puts, plain_ttl},
     connection::{Connection, Request},
+    deadline::Deadline,
     error::{Failure, NOT_INTEGER, OVERFLOW, REPLY_TOO_LARGE},
-    limits::{INCREMENT_RETRIES_MAX, LISTING_TIME_MAX, REPLIES_BYTES_MAX, RETRIES_MAX, SEND_BYTES, TRANSACTION_TIME_MAX},
-    reply::{Reply, write_value},
+    limits::{REPLIES_BYTES_MAX, RETRIES_BEFORE_FALLBACK, RETRIES_MAX, TRANSACTION_TIME_MAX},
+    memory_meter::MemoryMeter,
+    reply::Reply,
 };
 
-/// The answers of a transaction's commands, with their share of the budget.
+/// The replies to several commands, with their share of the memory budget.
 pub(crate) struct Answers {
     pub(crate) all: Vec<Answer>,
-    pub(crate) share: Option<Reservation>,
+    pub(crate) meter: MemoryMeter,
 }
 
 impl Answers {
-    pub(crate) const fn new(all: Vec<Answer>) -> Self {
-        Self { all, share: None }
+    pub(crate) fn new(all: Vec<Answer>) -> Self {
+        Self { all, meter: MemoryMeter::default() }
     }
 
     /// Runs commands in turn. An error of one leaves the others, unless `undoes_all` says so of it.
     pub(crate) fn of(context: &mut Context<'_>, calls: &[Call], undoes_all: fn(&Failure) -> bool) -> Result<Self, Failure> {
-        let (mut all, mut bytes, mut share) = (Vec::with_capacity(calls.len()), 0, None);
+        let mut all = Vec::with_capacity(calls.len());
         for call in calls {
             context.check_deadline()?;
+            let before = context.state.meter.bytes();
             let answer = match context.call(call.spec, &call.arguments) {
                 Err(failure) if undoes_all(&failure) => return Err(failure),
                 answer => answer,
             };
-            bytes += answer.as_ref().map_or_else(Failure::weight, Reply::weight);
-            if bytes > REPLIES_BYTES_MAX {
+            let weight = answer.as_ref().map_or_else(Failure::weight, Reply::weight);
+            if before + weight > REPLIES_BYTES_MAX {
                 return Err(REPLY_TOO_LARGE);
             }
+            context.state.meter.release_to(before + weight);
+            context.charge(before + weight - context.state.meter.bytes())?;
             all.push(answer);
         }
-        if bytes > SEND_BYTES {
-            share = Some(context.view.reserve(bytes)?);
-        }
-        Ok(Self { all, share })
+        context.state.hashes.evict_all(context.view)?;
+        Ok(Self { all, meter: std::mem::take(&mut context.state.meter) })
     }
 }
 
@@ -59,82 +57,15 @@ pub(crate) struct Plan {
     /// Keys beside those of the calls.
     pub(crate) watched: Vec<Key>,
     pub(crate) retries: u32,
-    pub(crate) time: Duration,
 }
 
 impl Connection<'_> {
-    /// GETs, whose values are copied into the socket's buffer as they are found.
-    pub(crate) async fn get_all(&mut self, session: &Session<'_>, requests: &[Request<'_>]) -> io::Result<()> {
-        let (database, version, consistency) = (self.client.database, self.client.version, self.client.consistency);
-        let mut rest = requests;
-        while let Some(first) = rest.first() {
-            let mut texts = Vec::with_capacity(rest.len());
-            texts.extend(rest.iter().map_while(|request| database.text(request.word(1)).ok()));
-            let keys: Vec<&str> = texts.iter().map(AsRef::as_ref).collect();
-            let (output, mut shown, mut large) = (&mut self.socket.output, 0, None);
-            output.reserve((keys.len() * 128).min(SEND_BYTES));
-            let mut show = |value: Option<&Bytes>| {
-                if value.is_some_and(|value| value.len() >= SEND_BYTES) {
-                    large = value.cloned();
-                    return false;
-                }
-                write_value(output, value, version);
-                shown += 1;
-                output.len() < SEND_BYTES
-            };
-            let read = match keys.first() {
-                Some(_) => session.read_each(&keys, consistency, &mut show).await.map_err(Failure::from),
-                None => database.text(first.word(1)).map(drop),
-            };
-            let (answered, left) = rest.split_at(shown.min(rest.len()));
-            self.answered(answered);
-            rest = left;
-            let (answer, count) = match (read, large) {
-                (Ok(()), None) if !self.socket.is_full() => continue,
-                (Ok(()), large) => (Ok(large.clone().into()), usize::from(large.is_some())),
-                // What the store refuses now, it would refuse of each, and perhaps after a wait for each.
-                (Err(failure), _) if failure.is_retryable() => (Err(failure), rest.len()),
-                (Err(failure), _) => (Err(failure), 1),
-            };
-            let _waiting = session.pause();
-            for request in rest.split_off(..count).unwrap_or_default() {
-                self.answer(request, answer.clone()).await?;
-            }
-            if self.socket.is_full() {
-                self.socket.flush().await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads, and commands that need no entries, on one snapshot.
-    pub(crate) async fn read_all(&mut self, session: &Session<'_>, caller: &Arc<Caller>, requests: &[Request<'_>]) -> io::Result<()> {
-        let mut runs = vec![requests];
-        while let Some(run) = runs.pop() {
-            let calls: Vec<Call> = run.iter().filter_map(Request::call).collect();
-            let (database, consistency) = (self.client.database, self.client.consistency);
-            let keys = || calls.iter().flat_map(|call| call.keys(database)).collect();
-            let mut view = session.snapshot(caller, keys(), consistency).await.map_err(Failure::from);
-            if run.len() > 1 && view.as_ref().is_err_and(Failure::is_about_the_whole_run) {
-                runs.extend(run.chunks(1).rev());
-                continue;
-            }
-            if view.as_ref().is_err_and(Failure::is_too_large_to_read) {
-                view = session.view_key_by_key(caller, keys(), consistency).await.map_err(Failure::from);
-            }
-            let _waiting = session.pause();
-            for (request, call) in run.iter().zip(&calls) {
-                let answer = view.as_mut().map_err(|failure| failure.clone()).and_then(|view| {
-                    let deadline = Instant::now() + LISTING_TIME_MAX;
-                    let mut context = Context { node: self.node, table: &TABLE, client: &mut self.client, view, deadline };
-                    (call.spec.handler)(&mut context, &call.arguments)
-                });
-                if call.spec.kind == Kind::Session || call.spec.name == "select" {
-                    self.register();
-                }
-                self.answer(request, answer).await?;
-                tokio::task::consume_budget().await;
-            }
+    /// Sends the replies to the first commands of a group.
+    pub(crate) async fn send_answers(&mut self, session: &Session<'_>, run: &[Request<'_>], answers: Answers) -> io::Result<()> {
+        let Answers { all, meter: _meter } = answers;
+        let _waiting = session.pause();
+        for (request, answer) in run.iter().zip(all) {
+            self.answer(request, answer).await?;
         }
         Ok(())
     }
@@ -150,41 +81,31 @@ impl Connection<'_> {
         session.put_all(&self.node.transactions, puts).await.map(|is_done| is_done.then_some(Reply::OK)).map_err(Failure::from).transpose()
     }
 
-    /// Writes, a listing or a script, as one transaction; one by one where they fail for being many.
+    /// Runs writes or a script as one transaction. The commands of a pipeline are independent, so a group that fails as a whole is split.
     pub(crate) async fn transact_all(&mut self, session: &Session<'_>, caller: &Arc<Caller>, requests: &[Request<'_>]) -> io::Result<()> {
         let mut runs = vec![requests];
         while let Some(run) = runs.pop() {
             let calls: Arc<[Call]> = run.iter().filter_map(Request::call).collect();
-            let increments: Option<Vec<_>> = calls.iter().map(|call| increment_of(call.spec.name, &call.arguments)).collect();
-            let is_script = calls.iter().any(|call| call.spec.kind == Kind::Script);
-            let plan = Plan {
-                calls: Arc::clone(&calls),
-                watched: Vec::new(),
-                retries: if increments.is_some() { INCREMENT_RETRIES_MAX } else { RETRIES_MAX },
-                time: if is_script { TRANSACTION_TIME_MAX } else { LISTING_TIME_MAX },
-            };
+            let patch = if let [call] = &*calls { patch_of(session, call) } else { None };
+            let retries = if patch.is_some() || run.len() > 1 { RETRIES_BEFORE_FALLBACK } else { RETRIES_MAX };
+            let plan = Plan { calls, watched: Vec::new(), retries };
             let body = |context: &mut Context<'_>, calls: &[Call]| Answers::of(context, calls, Failure::is_for_want_of_room);
-            let answers = match (self.transact(session, caller, plan, body).await, increments) {
-                (Ok(Some(answers)), _) => answers,
-                (Ok(None), Some(increments)) => {
-                    let mut answers = Vec::new();
-                    for (request, by) in run.iter().zip(increments) {
-                        answers.push(self.increment(session, request.word(1), by).await);
-                    }
-                    Answers::new(answers)
+            let answers = match (self.transact(session, caller, plan, body).await, run, patch) {
+                (Ok(Some(answers)), ..) => answers,
+                (Ok(None), [request], Some(patch)) => Answers::new(vec![self.apply_patch(session, request.word(1), patch).await]),
+                (Ok(None), [_], None) => Answers::new(vec![Err(Reason::Contention.into())]),
+                // Halving isolates the contended commands with far fewer syncs than running each command separately.
+                (Ok(None), ..) => {
+                    runs.extend(run.chunks(run.len().div_ceil(2)).rev());
+                    continue;
                 }
-                (Ok(None), None) => Answers::new(vec![Err(Reason::Contention.into()); run.len()]),
-                (Err(failure), _) if run.len() > 1 && failure.is_about_the_whole_run() => {
+                (Err(failure), [_, _, ..], _) if failure.is_about_the_whole_run() => {
                     runs.extend(run.chunks(1).rev());
                     continue;
                 }
-                (Err(failure), _) => Answers::new(vec![Err(failure); run.len()]),
+                (Err(failure), ..) => Answers::new(vec![Err(failure); run.len()]),
             };
-            let Answers { all, share: _share } = answers;
-            let _waiting = session.pause();
-            for (request, answer) in run.iter().zip(all) {
-                self.answer(request, answer).await?;
-            }
+            self.send_answers(session, run, answers).await?;
         }
         Ok(())
     }
@@ -194,7 +115,7 @@ impl Connection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        Plan { calls, watched, retries, time }: Plan,
+        Plan { calls, watched, retries }: Plan,
         body: impl Fn(&mut Context<'_>, &[Call]) -> Result<T, Failure> + Send + 'static,
     ) -> Result<Option<T>, Failure> {
         let mut database = self.client.database;
@@ -206,26 +127,26 @@ impl Connection<'_> {
             keys.extend(call.keys(database));
         }
         let may_block = calls.iter().any(|call| call.spec.may_block());
-        let transaction = Transaction { caller: Arc::clone(caller), keys, steps: calls.len(), may_block, retries };
+        let transaction = Transaction { caller: Arc::clone(caller), keys, steps: calls.iter().map(Call::steps).sum(), may_block, retries };
         let (node, before) = (Arc::clone(self.node), Arc::clone(&self.client));
-        let closure = move |view: &mut _| {
-            let mut client = Arc::clone(&before);
-            let result =
-                body(&mut Context { node: &node, table: &TABLE, client: &mut client, view, deadline: Instant::now() + time }, &calls);
-            result.map(|result| (result, client))
+        let closure = move |view: &mut View| {
+            let (mut client, mut state, at) = (Arc::clone(&before), RunState::default(), Instant::now() + TRANSACTION_TIME_MAX);
+            let deadline = &Deadline::at(view.time_limit().map_or(at, |limit| limit.min(at)));
+            let result = body(&mut Context { node: &node, table: &TABLE, client: &mut client, view, state: &mut state, deadline }, &calls);
+            result.map(|result| (result, client, state.counted))
         };
-        let Some((result, client)) = session.transact(&self.node.transactions, transaction, closure).await?.transpose()? else {
+        // The subscribers that were counted can leave once the transaction has ended, because its messages are in the log by then.
+        let Some((result, client, _counted)) = session.transact(&self.node.transactions, transaction, closure).await?.transpose()? else {
             return Ok(None);
         };
         self.client = client;
         Ok(Some(result))
     }
 
-    /// An increment that the store computes where it orders writes: a counter that several nodes share never conflicts so.
-    async fn increment(&self, session: &Session<'_>, name: &[u8], by: Result<i64, Failure>) -> Answer {
-        let patch = Patch { edit: Edit::Increment(by?), expiry: Expiry::Keep, value_bytes_max: session.limits().value_bytes_max };
-        let item = Item { key: self.client.database.key(name)?, mutation: Mutation::Patch(patch), condition: None };
-        match session.batch(WriteBatch::one(item, None)).await? {
+    async fn apply_patch(&self, session: &Session<'_>, name: &[u8], patch: Patch) -> Answer {
+        let is_increment = patch.edit != Edit::Keep;
+        match session.patch_key(self.client.database.key(name)?, patch).await? {
+            answer if !is_increment => Ok(matches!(answer, BatchAnswer::Done { .. }).into()),
             BatchAnswer::Done { items, .. } => match items.first() {
                 Some(BatchItem::Stored(entry)) => whole_number(entry.value.as_deref().unwrap_or_default()).map(Reply::Integer),
                 _ => Err(NOT_INTEGER),
@@ -234,4 +155,13 @@ impl Connection<'_> {
             BatchAnswer::Unfit(_) | BatchAnswer::ConditionFailed(_) => Err(NOT_INTEGER),
         }
     }
+}
+
+/// The patch that has the same effect as a command, if there is one. A patch cannot conflict, even on a key that several nodes write.
+fn patch_of(session: &Session<'_>, Call { spec, arguments }: &Call) -> Option<Patch> {
+    let (edit, expiry) = match increment_of(spec.name, arguments) {
+        Some(by) => (Edit::Increment(by.ok()?), Expiry::Keep),
+        None => (Edit::Keep, Expiry::Set(Some(plain_ttl(spec.name, arguments, session.store_time().as_micros() / 1_000)?))),
+    };
+    Some(Patch { edit, expiry, value_bytes_max: session.limits().value_bytes_max })
 }

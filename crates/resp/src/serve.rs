@@ -6,10 +6,7 @@ use std::{
     future::{pending, poll_fn},
     io,
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     task::Poll,
     time::Instant,
 };
@@ -37,22 +34,22 @@ use crate::{
 // Boxed: an `async fn` would be compiled again by each crate that awaits it.
 pub fn serve(listener: TcpListener, service: Service, options: ListenerOptions, shutdown: CancellationToken) -> BoxFuture<'static, usize> {
     let port = listener.local_addr().map_or(0, |address| address.port());
-    let protocol = Resp { node: Arc::new(Node::new(service, port)), metrics: Metrics::new(&TABLE), last_id: AtomicU64::new(0) };
+    let protocol = Resp { node: Arc::new(Node::new(service, port)), metrics: Metrics::new(&TABLE) };
     Box::pin(listen(listener, protocol, options, shutdown))
 }
 
 struct Resp {
     node: Arc<Node>,
     metrics: Metrics,
-    last_id: AtomicU64,
 }
 
 impl Resp {
     fn connection(&self, stream: Stream, watch: &Watch) -> Box<Connection<'_>> {
+        let id = self.node.stats.connections.fetch_add(1, Ordering::Relaxed) + 1;
         let connection = Box::new(Connection {
             node: &self.node,
             metrics: &self.metrics,
-            client: Arc::new(Client::new(self.last_id.fetch_add(1, Ordering::Relaxed) + 1, stream.peer_addr().ok(), Instant::now())),
+            client: Arc::new(Client::new(id, stream.peer_addr().ok(), Instant::now())),
             socket: Socket::new(stream, Arc::clone(&watch.seat), &self.node.anonymous_budget),
             callers: CallerCache::default(),
             queue: None,
@@ -87,6 +84,7 @@ impl Protocol for Resp {
 
     fn refusal(&self) -> Vec<u8> {
         let _counted = Failure::from(Reason::TooManyConnections).into_text();
+        self.node.stats.rejected_connections.fetch_add(1, Ordering::Relaxed);
         b"-ERR max number of clients reached\r\n".into()
     }
 
@@ -162,7 +160,7 @@ impl Connection<'_> {
         let (node, body_bytes) = (self.node, self.node.service.limits().body_bytes_max);
         // Without a token a turn is one command, which may be the AUTH that allows a large next one.
         let (bounds, commands_max) = if self.has_token() {
-            self.socket.trust(node.service.budget(), body_bytes);
+            self.socket.trust(node.service.budget(), &node.reply_budget, body_bytes);
             (Bounds { arguments: ARGUMENTS_MAX, bytes: body_bytes }, TURN_COMMANDS_MAX)
         } else {
             (Bounds { arguments: ANONYMOUS_ARGUMENTS_MAX, bytes: ANONYMOUS_COMMAND_BYTES_MAX }, 1)

@@ -7,6 +7,7 @@ use std::{
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::{Buf, BytesMut};
@@ -18,12 +19,14 @@ use tokio::{
 };
 
 use crate::{
-    limits::{RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT, TURN_BYTES_MAX},
+    limits::{DISCONNECT_GRACE, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT, SEND_TIMEOUT_WITHOUT_MEMORY, TURN_BYTES_MAX},
     reply::{Body, Reply, Version},
 };
 
 /// How often received bytes are held at most: the buffer doubles as it grows, and a value is copied once on its way to the disk.
 const COPIES: u64 = 2;
+/// How often a listing checks whether its client is still connected.
+const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Socket {
     pub(crate) stream: Stream,
@@ -39,6 +42,8 @@ pub(crate) struct Socket {
     backlog: Option<Box<Backlog>>,
     /// What a backlog takes its memory from; `None` where there is to be none.
     backlog_budget: Option<Budget>,
+    /// The budget for the buffers of a connection that waits until its client reads.
+    reply_budget: Budget,
 }
 
 /// Replies that the client has not taken while it goes on sending. They are never more than the commands that wait, so a long pipeline
@@ -51,14 +56,30 @@ struct Backlog {
 impl Socket {
     pub(crate) fn new(stream: Stream, seat: Arc<Seat>, budget: &Budget) -> Self {
         let (input, output, share) = (BytesMut::new(), Vec::new(), budget.nothing());
-        Self { stream, seat, input, output, received: 0, share, read_ahead_bytes: 0, backlog: None, backlog_budget: None }
+        let reply_budget = budget.clone();
+        Self { stream, seat, input, output, received: 0, share, read_ahead_bytes: 0, backlog: None, backlog_budget: None, reply_budget }
     }
 
     /// Takes its memory from another budget from now on, and reads ahead so far.
-    pub(crate) fn trust(&mut self, budget: &Budget, read_ahead_bytes: usize) {
+    pub(crate) fn trust(&mut self, budget: &Budget, reply_budget: &Budget, read_ahead_bytes: usize) {
         if self.read_ahead_bytes != read_ahead_bytes {
             (self.share, self.read_ahead_bytes) = (budget.nothing(), read_ahead_bytes);
-            self.backlog_budget = Some(budget.clone());
+            (self.backlog_budget, self.reply_budget) = (Some(budget.clone()), reply_budget.clone());
+        }
+    }
+
+    /// Runs a command that can take long. Returns `None` if the client disconnects first.
+    pub(crate) async fn while_connected<T>(&self, command: impl Future<Output = T>) -> Option<T> {
+        let disconnected = async {
+            while !self.stream.is_closed_by_peer() {
+                tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
+            }
+            tokio::time::sleep(DISCONNECT_GRACE).await;
+        };
+        tokio::select! {
+            biased;
+            result = command => Some(result),
+            () = disconnected => None,
         }
     }
 
@@ -132,7 +153,7 @@ impl Socket {
                         self.output.extend_from_slice(&bytes);
                     } else {
                         self.flush().await?;
-                        self.write(&bytes).await?;
+                        self.write(&bytes, self.output.capacity()).await?;
                     }
                     self.output.extend_from_slice(b"\r\n");
                 }
@@ -149,18 +170,22 @@ impl Socket {
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         if !self.output.is_empty() || self.backlog.is_some() {
             let output = std::mem::take(&mut self.output);
-            self.write(&output).await?;
+            self.write(&output, output.capacity()).await?;
             self.output = output;
             self.output.clear();
         }
         Ok(())
     }
 
-    async fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+    /// `buffer_bytes` is the size of the output buffer.
+    async fn write(&mut self, mut bytes: &[u8], buffer_bytes: usize) -> io::Result<()> {
         if let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(self.poll_write(cx, &mut bytes))).await {
             return done;
         }
-        let mut timeout = pin!(tokio::time::sleep(SEND_TIMEOUT));
+        // While it waits, the connection keeps its output buffer and its parsed commands, which are a few times as large as their text.
+        let share = self.reply_budget.reserve((buffer_bytes + (4 * self.received).min(2 * TURN_BYTES_MAX)) as u64);
+        let patience = if share.is_some() { SEND_TIMEOUT } else { SEND_TIMEOUT_WITHOUT_MEMORY };
+        let mut timeout = pin!(tokio::time::sleep(patience));
         let done = poll_fn(|cx| {
             let before = (bytes.len() + self.backlog_bytes(), self.received);
             if let Poll::Ready(done) = self.poll_write(cx, &mut bytes) {
@@ -176,7 +201,7 @@ impl Socket {
             }
             if before != (bytes.len() + self.backlog_bytes(), self.received) {
                 self.seat.goes_on();
-                timeout.as_mut().reset(Instant::now() + SEND_TIMEOUT);
+                timeout.as_mut().reset(Instant::now() + patience);
             }
             self.seat.waits_for_client();
             timeout.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))

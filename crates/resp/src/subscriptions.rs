@@ -1,17 +1,18 @@
 //! A connection's subscriptions: SUBSCRIBE and its family, and sending the messages that wait for it.
 
-use std::{collections::HashSet, io, sync::Arc};
+use std::{collections::HashMap, io, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use kvstore_service::{Caller, Right, Session};
 
 use crate::{
-    channels::{Subscriber, Topic, message_key},
+    channels::{Topic, channel},
     command::Answer,
     connection::{Connection, Subscriptions},
     error::Failure,
     glob::Glob,
-    limits::{SUBSCRIPTIONS_MAX, TURN_COMMANDS_MAX},
+    limits::{DELIVERY_WAIT_MAX, SUBSCRIPTIONS_MAX, TURN_COMMANDS_MAX},
+    mailbox::Mailbox,
     reply::Reply,
 };
 
@@ -38,52 +39,100 @@ impl Connection<'_> {
         session.check(Right::Read)?;
         for name in names {
             match topic {
-                Topic::Channel => caller.check_key(Right::Read, &message_key(name, 0)?)?,
+                Topic::Channel => caller.check_key(Right::Read, channel(name)?.permission_key())?,
                 Topic::Pattern => drop(Glob::new(name)?),
             }
         }
-        let mailbox = self.subscriptions.as_ref().map(|subscriptions| Arc::clone(&subscriptions.mailbox)).unwrap_or_default();
-        let subscriber = Subscriber { mailbox, caller: Arc::clone(caller), since: session.applied_revision() };
+        let mailbox = self.mailbox().unwrap_or_else(|| Arc::new(Mailbox::new(self.node.reply_budget.clone())));
         let mut confirmations = Vec::with_capacity(names.len());
         for name in names {
             let name = session.reserve(name.len() as u64 + SUBSCRIPTION_BYTES)?.hold(Bytes::copy_from_slice(name));
-            self.node.channels.subscribe(session, (topic, name.clone()), (self.client.id, subscriber.clone()))?;
-            let Subscriber { mailbox, caller, .. } = subscriber.clone();
-            let subscriptions =
-                self.subscriptions.get_or_insert_with(|| Box::new(Subscriptions { caller, mailbox, topics: HashSet::new() }));
-            subscriptions.topics.insert((topic, name.clone()));
+            let subscription = self.node.channels.subscribe((session, caller), (topic, name.clone()), (self.client.id, &mailbox))?;
+            let empty = || Box::new(Subscriptions { caller: Arc::clone(caller), mailbox: Arc::clone(&mailbox), topics: HashMap::new() });
+            self.subscriptions.get_or_insert_with(empty).topics.insert((topic, name.clone()), subscription);
             confirmations.push(confirmation(command, Some(name), self.subscription_count()));
         }
         Ok(confirmations)
     }
 
-    /// Without names it ends all subscriptions of the kind.
-    pub(crate) fn unsubscribe(&mut self, (command, topic): (&'static str, Topic), mut names: Vec<Bytes>) -> Vec<Answer> {
+    /// Sends every message that `PUBLISH` has counted for these subscriptions, ends them, and returns the confirmations. Without names it
+    /// ends all subscriptions of the kind.
+    pub(crate) async fn unsubscribe(&mut self, (command, topic): (&'static str, Topic), mut names: Vec<Bytes>) -> io::Result<Vec<Answer>> {
         if names.is_empty() {
-            let topics = self.subscriptions.iter().flat_map(|subscriptions| &subscriptions.topics);
+            let topics = self.subscriptions.iter().flat_map(|subscriptions| subscriptions.topics.keys());
             names.extend(topics.filter(|(kind, _)| *kind == topic).map(|(_, name)| name.clone()));
         }
         if names.is_empty() {
-            return vec![confirmation(command, None, self.subscription_count())];
+            return Ok(vec![confirmation(command, None, self.subscription_count())]);
         }
+        let subscription = |name: &Bytes| self.subscriptions.as_ref()?.topics.get(&(topic, name.clone()));
+        let publishers: Vec<_> = names.iter().filter_map(subscription).map(|subscription| subscription.publishers.clone()).collect();
+        for publishers in &publishers {
+            publishers.close();
+        }
+        self.deliver_until(async {
+            for publishers in &publishers {
+                publishers.wait().await;
+            }
+        })
+        .await?;
+        self.deliver_committed().await?;
+        names.iter().for_each(|name| self.node.channels.unsubscribe(topic, name, self.client.id));
+        self.deliver_queued().await?;
         let confirm = |name: Bytes| {
-            self.node.channels.unsubscribe(topic, &name, self.client.id);
             self.subscriptions
-                .take_if(|subscriptions| subscriptions.topics.remove(&(topic, name.clone())) && subscriptions.topics.is_empty());
+                .take_if(|subscriptions| subscriptions.topics.remove(&(topic, name.clone())).is_some() && subscriptions.topics.is_empty());
             confirmation(command, Some(name), self.subscription_count())
         };
-        names.into_iter().map(confirm).collect()
+        Ok(names.into_iter().map(confirm).collect())
     }
 
-    /// Sends the messages that wait, a turn's worth of them. A subscriber that has missed one is disconnected.
+    /// Sends the messages that this node has committed so far, so that the next reply does not overtake them.
+    pub(crate) async fn deliver_committed(&mut self) -> io::Result<()> {
+        let node = self.node;
+        if let (Some(_), Ok(record)) = (&self.subscriptions, node.service.last_record()) {
+            self.deliver_until(node.channels.wait_until_delivered(record)).await?;
+            self.deliver_queued().await?;
+        }
+        Ok(())
+    }
+
+    /// Sends a limited number of messages, so that the connection's commands are not starved.
     pub(crate) async fn deliver(&mut self) -> io::Result<()> {
-        let Some(mailbox) = self.subscriptions.as_ref().map(|subscriptions| Arc::clone(&subscriptions.mailbox)) else { return Ok(()) };
-        for _ in 0..TURN_COMMANDS_MAX {
+        self.deliver_up_to(TURN_COMMANDS_MAX).await
+    }
+
+    async fn deliver_queued(&mut self) -> io::Result<()> {
+        // Asking for one more also detects a gap if the queue is empty.
+        self.deliver_up_to(self.mailbox().map_or(0, |mailbox| mailbox.len() + 1)).await
+    }
+
+    /// Keeps sending messages while it waits, because otherwise the connection would count as a slow subscriber.
+    async fn deliver_until(&mut self, event: impl Future<Output = ()>) -> io::Result<()> {
+        let Some(mailbox) = self.mailbox() else { return Ok(()) };
+        let mut event = pin!(tokio::time::timeout(DELIVERY_WAIT_MAX, event));
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut event => return result.map_err(|_| io::ErrorKind::TimedOut.into()),
+                () = mailbox.filled.notified() => self.deliver().await?,
+            }
+        }
+    }
+
+    /// A subscriber that has missed a message is disconnected.
+    async fn deliver_up_to(&mut self, count: usize) -> io::Result<()> {
+        let Some(mailbox) = self.mailbox() else { return Ok(()) };
+        for _ in 0..count {
             let Some(message) = mailbox.take().map_err(|_| io::ErrorKind::ConnectionAborted)? else { return Ok(()) };
             self.socket.send(message, self.client.version).await?;
         }
         mailbox.filled.notify_one();
         Ok(())
+    }
+
+    fn mailbox(&self) -> Option<Arc<Mailbox>> {
+        self.subscriptions.as_ref().map(|subscriptions| Arc::clone(&subscriptions.mailbox))
     }
 }
 

@@ -13,7 +13,7 @@ use kvstore_storage::Reason;
 use kvstore_types::{Key, KeyRange, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Grant, Right, ServiceError, TokenRecord};
+use crate::{Grant, Right, ServiceError, TokenRecord, messages};
 
 /// The name of the server's own token, and of callers where no token is needed.
 pub(crate) const OF_SERVER: &str = "-";
@@ -148,7 +148,7 @@ impl Caller {
     }
 
     pub(crate) fn may_read_text(&self, key: &str) -> bool {
-        !self.has_ended() && self.covers(Right::Read, |prefix| key.starts_with(prefix))
+        !self.has_ended() && !messages::is_reserved(key) && self.covers(Right::Read, |prefix| key.starts_with(prefix))
     }
 
     /// The prefixes over which it has a right; the empty one where that covers all keys.
@@ -166,6 +166,10 @@ impl Caller {
     /// # Errors
     /// It does not have it.
     pub fn check_key(&self, right: Right, key: &Key) -> Result<(), ServiceError> {
+        if messages::is_reserved(key.as_str()) {
+            let keys = format!("{:?}, because that name is reserved for published messages", key.as_str());
+            return Err(ServiceError::Forbidden { right, keys: keys.into() });
+        }
         self.check_keys(right, || format!("{:?}", key.as_str()), |prefix| key.as_str().starts_with(prefix))
     }
 

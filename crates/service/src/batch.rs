@@ -48,14 +48,26 @@ impl Session<'_> {
     /// A value is over the limit, the idempotency key does not fit, or the store failed.
     pub async fn batch(&self, batch: WriteBatch) -> Result<BatchAnswer, ServiceError> {
         for (index, item) in batch.items().iter().enumerate() {
-            self.caller.check_key(Right::Write, &item.key)?;
-            if matches!(&item.mutation, Mutation::Patch(patch) if patch.edit.increment().is_some()) {
-                self.caller.check_key(Right::Read, &item.key)?;
-            }
-            if let Mutation::Put { value, .. } | Mutation::Update { value } = &item.mutation {
-                self.check_value(value.len(), Some(index))?;
+            self.check_item(index, item)?;
+            if !matches!(item.mutation, Mutation::Delete | Mutation::Check) {
+                self.check_channel(&item.key)?;
             }
         }
+        self.write_checked(batch).await
+    }
+
+    /// Checks the caller's permissions for an item, and the size of its value.
+    pub(crate) fn check_item(&self, index: usize, item: &Item) -> Result<(), ServiceError> {
+        self.caller.check_key(Right::Write, &item.key)?;
+        match &item.mutation {
+            Mutation::Patch(patch) if patch.edit.increment().is_some() => self.caller.check_key(Right::Read, &item.key),
+            Mutation::Put { value, .. } | Mutation::Update { value } => self.check_value(value.len(), Some(index)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes a batch whose items have been checked.
+    pub(crate) async fn write_checked(&self, batch: WriteBatch) -> Result<BatchAnswer, ServiceError> {
         let batch = Arc::new(batch);
         Ok(match self.write(&batch).await? {
             Written::Applied(Applied { revision, items, values, replayed, .. }) => {

@@ -20,10 +20,12 @@ use kvstore_types::{ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Caller, Demand, Right, Service, ServiceError, Session};
+use crate::{Caller, Demand, Right, Service, ServiceError, Session, messages, read_range::read_page};
 
 /// Between two looks whether there is memory for changes.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a read skips changes that its client must not see, before it returns an empty page.
+const SKIP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Which changes, and in what form.
 #[derive(Debug, Clone)]
@@ -72,6 +74,8 @@ pub struct Listener {
     query: ChangesQuery,
     /// Whether the reader was told that it knows all.
     is_current: bool,
+    /// Whether it returns the entries of messages as they are stored.
+    is_internal: bool,
     stopping: CancellationToken,
     /// The rights of its client have ended.
     ended: CancellationToken,
@@ -94,17 +98,18 @@ impl Session<'_> {
         let known = if query.from_beginning { KnownKeys::None } else { KnownKeys::All };
         let place = query.after.clone().unwrap_or(ChangesCursor { feed, known });
         let (store, stopping, ended) = (Arc::clone(&self.store), self.stopping.clone(), self.caller.ended());
-        Ok(Listener { store, place, range, query, is_current: false, stopping, ended, _waiting: waiting })
+        Ok(Listener { store, place, range, query, is_current: false, is_internal: false, stopping, ended, _waiting: waiting })
     }
 
-    /// One listener from now on for all clients of a protocol, with no right checked: the protocol must ask [`Caller::may_read`] of each
-    /// client that it hands a change to.
+    /// Starts one watcher for the messages of all channels. Pass its events to [`Channel::messages`](crate::Channel::messages). It checks
+    /// no permissions, so the protocol must call [`Caller::may_read`] for each client that receives a message.
     ///
     /// # Errors
     /// The store keeps no changes.
-    pub fn listen_for_all(&self, prefix: &str) -> Result<Listener, ServiceError> {
-        let query = ChangesQuery { after: None, from_beginning: false, prefix: prefix.into(), limit: 1_000, projection: Projection::Full };
-        self.enter(Caller::unrestricted(), Demand::Control)?.listen(query, false)
+    pub fn listen_for_messages(&self) -> Result<Listener, ServiceError> {
+        let prefix = messages::PREFIX.into();
+        let query = ChangesQuery { after: None, from_beginning: false, prefix, limit: 1_000, projection: Projection::Full };
+        Ok(Listener { is_internal: true, ..self.enter(Caller::unrestricted(), Demand::Control)?.listen(query, false)? })
     }
 }
 
@@ -113,6 +118,14 @@ impl Service {
     #[must_use]
     pub fn keeps_changes(&self) -> bool {
         !matches!(self.store.changes_end(), Err(StoreError::NotSupported(_)))
+    }
+
+    /// The number of the last log record that this node has applied. A watcher has seen it once its cursor has the same number.
+    ///
+    /// # Errors
+    /// The store has no change feed.
+    pub fn last_record(&self) -> Result<u64, ServiceError> {
+        Ok(self.store.changes_end()?.record)
     }
 
     /// Ends all waiting for changes: for a shutdown.
@@ -161,7 +174,7 @@ impl Listener {
             let after = if let KnownKeys::UpTo(key) = &place.known { Some(key.clone()) } else { None };
             let (limit, projection) = (self.query.limit, self.query.projection);
             let scan = RangeQuery { after, limit, projection, ..RangeQuery::of(self.range.clone()) };
-            let Held { value: entries, share } = self.store.read_range(&scan, Consistency::Linearizable).await?;
+            let Held { value: entries, share } = read_page(&*self.store, &scan, Consistency::Linearizable).await?;
             page.events.extend(entries.entries.into_iter().map(ChangeEvent::Put));
             page.next.known = entries.next.map_or(KnownKeys::All, KnownKeys::UpTo);
             page.reservations.push(share);
@@ -172,9 +185,7 @@ impl Listener {
             Err(error) if is_listing && error.is_retryable() => return Ok(page),
             changes => changes?,
         };
-        page.events.extend(
-            changes.events.into_iter().filter(|event| !event.key().is_of_access_document() && page.next.known.contain(event.key())),
-        );
+        page.events.extend(changes.events.into_iter().filter(|event| page.next.known.contain(event.key())));
         page.next.feed = changes.next;
         page.reservations.push(share);
         let knows_all = page.next.known == KnownKeys::All && changes.next.record >= end.record;
@@ -184,13 +195,29 @@ impl Listener {
 
     async fn changes_after(&self, place: &ChangesCursor, deadline: Instant) -> Result<Held<FeedPage>, ServiceError> {
         let ChangesQuery { prefix, limit, projection, .. } = &self.query;
-        let query = FeedQuery { after: place.feed, prefix: prefix.clone(), limit: *limit, projection: *projection };
+        let mut query = FeedQuery { after: place.feed, prefix: prefix.clone(), limit: *limit, projection: *projection };
+        let skip_deadline = deadline.max(Instant::now() + SKIP_TIME_MAX);
         loop {
             let wait = deadline.saturating_duration_since(Instant::now());
-            match self.store.read_changes(query.clone(), wait).await.map_err(ServiceError::from) {
-                Err(error) if error.is_retryable() && !wait.is_zero() => tokio::time::sleep(RETRY_PAUSE.min(wait)).await,
-                page => return page,
+            let mut page = match self.store.read_changes(query.clone(), wait).await.map_err(ServiceError::from) {
+                Err(error) if error.is_retryable() && !wait.is_zero() => {
+                    tokio::time::sleep(RETRY_PAUSE.min(wait)).await;
+                    continue;
+                }
+                page => page?,
+            };
+            let events = std::mem::take(&mut page.value.events);
+            if self.is_internal || events.is_empty() {
+                page.value.events = events;
+                return Ok(page);
             }
+            let visible = events.into_iter().filter(|event| !event.key().is_of_access_document());
+            page.value.events.extend(visible.filter_map(|event| messages::for_watcher(event, prefix)));
+            // Hidden changes must neither end a long poll nor make the client think that it has caught up.
+            if !page.value.events.is_empty() || Instant::now() >= skip_deadline {
+                return Ok(page);
+            }
+            query.after = page.value.next;
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kvstore_storage::Held;
 use kvstore_types::{Consistency, Item, Key, KeyRange, Kind, Mutation, Projection, RangeQuery, WriteBatch};
 
-use crate::{Right, ServiceError, Session, service::Written};
+use crate::{Right, ServiceError, Session, read_range::read_page, service::Written};
 
 /// What was deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl Session<'_> {
     pub async fn delete_range(&self, range: KeyRange, after: Option<Key>) -> Result<DeletedRange, ServiceError> {
         self.caller.check_range(Right::Write, &range)?;
         let query = RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
-        let Held { value: page, share: _share } = self.store.read_range(&query, Consistency::Linearizable).await?;
+        let Held { value: page, share: _share } = read_page(&*self.store, &query, Consistency::Linearizable).await?;
         let items: Vec<_> =
             page.entries.into_iter().map(|entry| Item { key: entry.key, mutation: Mutation::Delete, condition: None }).collect();
         let deleted = match WriteBatch::new(items, None) {

@@ -67,6 +67,11 @@ impl ServiceError {
         matches!(self, Self::Refused(refusal) if refusal.0.is_retryable())
     }
 
+    /// The reason, if the request was rejected.
+    pub(crate) const fn reason(&self) -> Option<Reason> {
+        if let Self::Refused(refusal) = self { Some(refusal.0.reason) } else { None }
+    }
+
     /// Whether nothing was applied, and a part of the request may succeed by itself: a smaller one, or a delete on a full disk.
     #[must_use]
     pub fn may_succeed_in_parts(&self) -> bool {

@@ -19,6 +19,7 @@ mod links;
 mod load;
 mod manage_tokens;
 mod members;
+mod messages;
 mod nodes;
 mod patch_value;
 mod put_value;
@@ -55,6 +56,7 @@ pub use kvstore_storage::{
     ArchiveHealth, Budget, ClusterStatus, Held, MemberRole, MemberStatus, MembershipChange, Reason, Refusal, RefusalClass, Reservation,
     Shortage, Status, Store, StoreError, StoreState,
 };
+pub use messages::Channel;
 pub use nodes::{NodeState, OtherNodes};
 pub use patch_value::{PatchAnswer, PatchValue};
 pub use put_value::{PutAnswer, PutValue};
@@ -69,5 +71,5 @@ pub use scheduled_backups::BackupSchedule;
 pub use service::{Limits, Service};
 pub use session::{Demand, Pause, Session};
 pub use tokens::{Tokens, Unauthenticated};
-pub use transact::{Content, Need, Transaction, Transactions, View, ViewError};
+pub use transact::{Content, Need, ReadPool, Transaction, Transactions, View, ViewError};
 pub use uploads::Upload;

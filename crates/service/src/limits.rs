@@ -30,7 +30,13 @@ pub(crate) const TRANSACTION_WAIT_MS_MAX: u64 = 10_000;
 pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
 /// Reads that a group of transactions has under way at one time.
 pub(crate) const TRANSACTION_READS_MAX: usize = 64;
-/// Threads for transactions that may block.
+/// Threads for transactions that may block. Heavy writes and listings each have a separate pool of this size.
 pub(crate) const TRANSACTION_THREADS: usize = 32;
+/// Threads for heavy reads on a machine with few cores.
+pub(crate) const HEAVY_READ_THREADS_MIN: usize = 4;
+/// How long the transactions that may block can run within a group of several.
+pub(crate) const GROUP_TIME_MS_MAX: u64 = 100;
+/// Bytes of values that commands may parse on an async worker.
+pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
 /// Bytes that a group may have to go through, at worst, and still run on an async worker.
 pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;

@@ -49,6 +49,7 @@ impl Session<'_> {
     pub async fn patch_value(&self, patch: PatchValue) -> Result<PatchAnswer, ServiceError> {
         let PatchValue { key, edit, expiry, condition, idempotency } = patch;
         self.caller.check_key(Right::Write, &key)?;
+        self.check_channel(&key)?;
         if edit.increment().is_some() {
             // Its answer is what was stored.
             self.caller.check_key(Right::Read, &key)?;

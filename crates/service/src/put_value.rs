@@ -40,6 +40,7 @@ impl Session<'_> {
     /// The value is over the limit, the idempotency key does not fit, or the store failed.
     pub async fn put_value(&self, put: PutValue) -> Result<PutAnswer, ServiceError> {
         self.caller.check_key(Right::Write, &put.key)?;
+        self.check_channel(&put.key)?;
         self.check_value(put.value.len(), None)?;
         let mutation = Mutation::put(put.value.clone(), put.expiry);
         let item = Item { key: put.key.clone(), mutation, condition: put.condition };

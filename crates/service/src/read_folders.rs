@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use kvstore_storage::{Held, Reservation};
 use kvstore_types::{Consistency, Entry, Key, KeyFilter, Projection, RangeQuery, limits::KEY_CHARS_MAX};
 
-use crate::{Right, ServiceError, Session, limits::FOLDERS_MS_MAX};
+use crate::{Right, ServiceError, Session, limits::FOLDERS_MS_MAX, read_range::read_page};
 
 /// Which range, and what separates its folders.
 #[derive(Debug, Clone)]
@@ -55,7 +55,7 @@ impl Session<'_> {
             query.after = query.after.map(|after| beyond(after, prefix, delimiter, query.reverse));
             let left = limit - answer.entries.len() - answer.prefixes.len();
             query.limit = step.min(left);
-            let Held { value: page, share } = self.store.read_range(&query, Consistency::Linearizable).await?;
+            let Held { value: page, share } = read_page(&*self.store, &query, Consistency::Linearizable).await?;
             answer.reservations.push(share);
             step *= 2;
             let mut next = page.next;

@@ -16,6 +16,7 @@ impl Session<'_> {
         // It moves the time and the revision of the whole store.
         self.caller.check_range(Right::Write, &KeyRange::all())?;
         for (index, item) in batch.items().iter().enumerate() {
+            self.caller.check_key(Right::Write, &item.key)?;
             self.check_value(item.value.len(), Some(index))?;
         }
         tracing::info!(by = self.caller.name(), entries = batch.items().len(), "entries are to be restored");

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{ArchiveHealth, Budget, Clock, Reason, Reservation, Store, SystemClock};
-use kvstore_types::{Consistency, FailedCondition, Outcome, Revision, Timestamp, UnfitItem, WriteBatch, limits};
+use kvstore_storage::{ArchiveHealth, Budget, Clock, Reason, Reservation, Store, StoreError, SystemClock};
+use kvstore_types::{Consistency, FailedCondition, Key, Outcome, Projection, Revision, Timestamp, UnfitItem, WriteBatch, limits};
 
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -159,6 +159,26 @@ impl Service {
             return Ok(());
         }
         Err(ServiceError::ValueTooLarge { bytes, limit: self.limits.value_bytes_max, item })
+    }
+
+    /// Replaces "out of memory" with a permanent error if the values of these keys would not fit even on an idle server.
+    pub(crate) async fn classify_read_error(&self, error: ServiceError, keys: &[Key]) -> ServiceError {
+        if keys.len() < 2 || error.reason() != Some(Reason::MemoryFull) {
+            return error;
+        }
+        // Reads may use three quarters of the budget, and each value needs some extra memory.
+        let limit = self.budget.limit() / 8 * 5;
+        let (mut total, mut largest) = (0, 0);
+        for key in keys {
+            let Ok(entry) = self.store.read(key, Projection::Header, Consistency::Stale).await else { break };
+            let length = entry.map_or(0, |entry| entry.header.value_len);
+            // A value exists twice while it is read, and one piece of up to 64 KiB exists twice while it is sent.
+            (total, largest) = (total + length + length.min(64 << 10), length.max(largest));
+            if total + largest > limit {
+                return StoreError::TooLarge { limit }.into();
+            }
+        }
+        error
     }
 
     /// Hands a batch to the store and sorts what can come back.

@@ -7,9 +7,9 @@ use std::{
 };
 
 use kvstore_storage::{Reason, Reservation};
-use kvstore_types::Entry;
+use kvstore_types::{Entry, Key};
 
-use crate::{Caller, Right, Service, ServiceError, Upload};
+use crate::{Caller, Channel, Right, Service, ServiceError, Upload};
 
 /// What a request asks of the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,6 +117,12 @@ impl Session<'_> {
     /// The caller does not have it.
     pub fn check(&self, right: Right) -> Result<(), ServiceError> {
         self.caller.check(right)
+    }
+
+    /// Checks that the caller may publish, if a write to this key would publish a message.
+    pub(crate) fn check_channel(&self, key: &Key) -> Result<(), ServiceError> {
+        let channel = Channel::of_key(key).filter(|_| self.keeps_changes());
+        channel.map_or(Ok(()), |channel| self.caller.check_key(Right::Write, channel.permission_key()))
     }
 
     /// An entry as the answer to a write shows it: without the value, where the caller may not read.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvstore_service::{Right, Unauthenticated};
 use kvstore_types::Consistency;
 
-use super::{server::REDIS_VERSION, subcommands::other_subcommand};
+use super::{info::REDIS_VERSION, subcommands::other_subcommand};
 use crate::{
     client::{Client, Replies},
     command::{Answer, Context, split, word},
@@ -127,7 +127,7 @@ pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let client = context.settings();
     match (word(subcommand).as_str(), arguments) {
         ("id", []) => return Ok(Reply::Integer(client.id.cast_signed())),
-        ("info", []) => return Ok(Reply::Text(client.line().into())),
+        ("info", []) => return Ok(Reply::text(client.line())),
         ("list", filter) => return list(context, filter),
         ("getname", []) => return Ok((!client.name.is_empty()).then(|| Bytes::from(client.name.to_string())).into()),
         ("setname", [name]) => client.name = label("Client names", name)?,
@@ -170,5 +170,5 @@ fn list(context: &Context<'_>, filter: &[Bytes]) -> Answer {
     let sees_all = context.view.caller().has(Right::Admin);
     let clients = context.node.clients.lock();
     let shown = clients.values().filter(|client| (sees_all || client.user == context.client.user) && selects(client));
-    Ok(Reply::Text(shown.map(|client| client.line()).collect::<String>().into()))
+    Ok(Reply::text(shown.map(|client| client.line()).collect()))
 }

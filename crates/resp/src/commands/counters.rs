@@ -4,10 +4,11 @@ use bytes::Bytes;
 use kvstore_service::Content;
 use kvstore_types::{Key, MediaType};
 
-use super::values::{is_json, string};
+use super::values::string;
 use crate::{
     command::{Answer, Context, split, whole_number},
     error::{Failure, NOT_FINITE, NOT_FLOAT, OVERFLOW},
+    hash::is_json,
     numbers::Float,
     reply::Reply,
 };

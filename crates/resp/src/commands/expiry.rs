@@ -54,6 +54,15 @@ impl Deadline {
     }
 }
 
+/// The TTL that an `EXPIRE` or `PEXPIRE` without options sets. Returns `None` for any other command, and if the time is not in the future.
+pub(crate) fn plain_ttl(command: &str, arguments: &[Bytes], now_ms: i64) -> Option<Ttl> {
+    match (command, arguments) {
+        ("expire", [_, time]) => Deadline::positive(command, EX, time, now_ms).ok()?.ttl,
+        ("pexpire", [_, time]) => Deadline::positive(command, PX, time, now_ms).ok()?.ttl,
+        _ => None,
+    }
+}
+
 fn invalid(command: &str) -> Failure {
     format!("ERR invalid expire time in '{command}' command").into()
 }

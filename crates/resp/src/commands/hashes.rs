@@ -1,167 +1,125 @@
-//! Hashes, each stored as a JSON object whose members are texts. A member that HTTP wrote as another type reads as its JSON, and stays as it is.
+//! The hash commands. Each one either fails before it changes anything or succeeds, so they run without a savepoint.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use indexmap::IndexMap;
-use kvstore_service::Content;
-use kvstore_types::{Key, MediaType, Projection};
-use serde_json::value::RawValue;
+use kvstore_types::limits::INLINE_VALUE_BYTES_MAX;
 
-use super::{scan, strings::pairs, values::is_hash};
+use super::{scan, strings::pairs};
 use crate::{
     command::{Answer, Context, split, whole_number},
-    error::{Failure, NOT_FINITE, NOT_FLOAT, OVERFLOW, REPLY_TOO_LARGE, SYNTAX, WRONG_TYPE},
-    escape,
-    limits::REPLIES_BYTES_MAX,
+    error::{Failure, NOT_FINITE, NOT_FLOAT, OVERFLOW, SYNTAX},
+    hash::{Element, Hash},
     numbers::{Float, integer},
     reply::Reply,
 };
 
-/// The fields of a hash in their order, each with the JSON of its value.
-#[derive(Default)]
-struct Hash<'a> {
-    fields: IndexMap<String, Cow<'a, str>>,
-    is_changed: bool,
+/// The length of the longest sum that an increment can produce.
+const NUMBER_BYTES_MAX: usize = 330;
+
+/// Builds the replies of a command that reads a hash, and counts their memory.
+struct Reader<'a, 'b> {
+    context: &'a mut Context<'b>,
+    /// A large value holds a share of the memory budget for as long as a slice of it exists. A small one does not, so it is copied.
+    can_slice: bool,
 }
 
-impl<'a> Hash<'a> {
-    fn parse(content: Option<&'a Content>) -> Result<Self, Failure> {
-        let Some(content) = content else { return Ok(Self::default()) };
-        let members = is_hash(content).then(|| serde_json::from_slice::<IndexMap<String, &RawValue>>(&content.bytes).ok());
-        let fields = members.flatten().ok_or(WRONG_TYPE)?.into_iter().map(|(field, value)| (field, value.get().into()));
-        Ok(Self { fields: fields.collect(), is_changed: false })
-    }
-
-    fn get(&self, field: &[u8]) -> Option<Bytes> {
-        self.fields.get(&*escape::to_text(field)).map(|json| bytes_of(json))
-    }
-
-    /// Whether the field is new.
-    fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
-        self.is_changed = true;
-        self.fields.insert(escape::to_text(field).into_owned(), quoted(&escape::to_text(value)).into()).is_none()
-    }
-
-    /// Fields and values in turn.
-    fn pairs(&self) -> impl Iterator<Item = [Bytes; 2]> {
-        self.fields.iter().map(|(field, json)| [escape::to_bytes(field).into(), bytes_of(json)])
-    }
-
-    fn to_json(&self) -> Vec<u8> {
-        let mut json = Vec::with_capacity(self.fields.iter().map(|(field, value)| field.len() + value.len() + 4).sum::<usize>() + 1);
-        for (field, value) in &self.fields {
-            json.push(if json.is_empty() { b'{' } else { b',' });
-            // Writing a text to memory can't fail.
-            let _ = serde_json::to_writer(&mut json, field);
-            json.push(b':');
-            json.extend_from_slice(value.as_bytes());
+impl Reader<'_, '_> {
+    fn reply(&mut self, element: Option<Element<'_>>) -> Answer {
+        self.context.check_deadline()?;
+        let Some(element) = element else { return self.context.charge(size_of::<Reply>()).map(|()| Reply::Null) };
+        match element.bytes() {
+            Cow::Borrowed(bytes) if self.can_slice => {
+                self.context.charge(size_of::<Reply>()).map(|()| Reply::Bulk(element.buffer().slice_ref(bytes)))
+            }
+            bytes => self.context.charge(size_of::<Reply>() + bytes.len()).map(|()| Reply::bulk(bytes.into_owned())),
         }
-        json.push(b'}');
-        json
+    }
+
+    fn replies<'e>(&mut self, elements: impl Iterator<Item = Element<'e>>) -> Result<Vec<Reply>, Failure> {
+        elements.map(|element| self.reply(Some(element))).collect()
     }
 }
 
-fn quoted(text: &str) -> String {
-    serde_json::to_string(text).unwrap_or_default()
+fn read(context: &mut Context<'_>, name: &[u8], command: impl FnOnce(&Hash, &mut Reader<'_, '_>) -> Answer) -> Answer {
+    let key = context.key(name)?;
+    let open = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
+    let answer = command(&open.hash, &mut Reader { context, can_slice: open.stored_bytes > INLINE_VALUE_BYTES_MAX });
+    context.state.hashes.keep(key, open);
+    answer
 }
 
-fn bytes_of(json: &str) -> Bytes {
-    serde_json::from_str::<String>(json).map_or_else(|_| json.as_bytes().to_vec(), |text| escape::to_bytes(&text)).into()
-}
-
-/// Runs a command on a hash, and stores it where that has changed it. The last field takes the key along.
-fn with_hash(context: &mut Context<'_>, name: &[u8], command: impl FnOnce(&mut Hash<'_>) -> Answer) -> Answer {
-    let key: Key = context.key(name)?;
-    let before = context.view.get(&key, Projection::Full)?;
-    let mut hash = Hash::parse(before.as_ref())?;
-    let reply = command(&mut hash)?;
-    if hash.is_changed && hash.fields.is_empty() {
-        context.view.delete(&key)?;
-    } else if hash.is_changed {
-        let ttl = before.as_ref().and_then(|content| content.ttl);
-        context.view.put(&key, Content { bytes: hash.to_json().into(), media_type: Some(MediaType::json()), ttl })?;
-    }
-    Ok(reply)
+/// `added` are the names and values that the command may store.
+fn update(context: &mut Context<'_>, name: &[u8], added: &[Bytes], command: impl FnOnce(&mut Hash) -> Answer) -> Answer {
+    // A byte takes up to six in JSON, and each string needs quotes and a separator.
+    let growth_bytes = added.iter().map(|bytes| bytes.len() * 6 + 3).sum::<usize>() + NUMBER_BYTES_MAX;
+    let (key, node) = (context.key(name)?, context.node);
+    context.state.hashes.update((context.view, &node.reply_budget), key, (growth_bytes, node.service.limits().value_bytes_max), command)
 }
 
 pub(super) fn hset(context: &mut Context<'_>, command: &str, arguments: &[Bytes]) -> Answer {
-    let ([name], fields) = split(arguments)?;
-    let fields = pairs(command, fields)?;
-    with_hash(context, name, |hash| Ok(Reply::count(fields.iter().filter(|[field, value]| hash.set(field, value)).count())))
+    let ([name], added) = split(arguments)?;
+    let fields = pairs(command, added)?;
+    update(context, name, added, |hash| Ok(Reply::count(fields.iter().filter(|[field, value]| hash.set(field, value)).count())))
 }
 
 pub(super) fn hsetnx(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, field, value], _) = split(arguments)?;
-    with_hash(context, name, |hash| Ok((hash.get(field).is_none() && hash.set(field, value)).into()))
+    update(context, name, arguments, |hash| Ok((hash.get(field).is_none() && hash.set(field, value)).into()))
 }
 
 pub(super) fn hget(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, field], _) = split(arguments)?;
-    with_hash(context, name, |hash| Ok(hash.get(field).into()))
+    read(context, name, |hash, reader| reader.reply(hash.get(field)))
 }
 
 pub(super) fn hmget(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name], fields) = split(arguments)?;
-    with_hash(context, name, |hash| {
-        let mut bytes = 0;
-        let values = fields.iter().map(|field| {
-            let value = Reply::from(hash.get(field));
-            bytes += value.weight();
-            if bytes > REPLIES_BYTES_MAX { Err(REPLY_TOO_LARGE) } else { Ok(value) }
-        });
-        values.collect::<Result<_, _>>().map(Reply::Array)
-    })
+    read(context, name, |hash, reader| fields.iter().map(|field| reader.reply(hash.get(field))).collect::<Result<_, _>>().map(Reply::Array))
 }
 
 pub(super) fn hgetall(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name], _) = split(arguments)?;
-    with_hash(context, name, |hash| Ok(Reply::Map(hash.pairs().flatten().map(Reply::Bulk).collect())))
+    read(context, name, |hash, reader| reader.replies(hash.pairs().flatten()).map(Reply::Map))
 }
 
 pub(super) fn hkeys(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name], _) = split(arguments)?;
-    with_hash(context, name, |hash| Ok(Reply::Array(hash.fields.keys().map(|field| Reply::bulk(escape::to_bytes(field))).collect())))
+    read(context, name, |hash, reader| reader.replies(hash.pairs().map(|[field, _]| field)).map(Reply::Array))
 }
 
 pub(super) fn hvals(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name], _) = split(arguments)?;
-    with_hash(context, name, |hash| Ok(Reply::Array(hash.fields.values().map(|json| Reply::Bulk(bytes_of(json))).collect())))
+    read(context, name, |hash, reader| reader.replies(hash.pairs().map(|[_, value]| value)).map(Reply::Array))
 }
 
 pub(super) fn hdel(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name], fields) = split(arguments)?;
-    let fields: std::collections::HashSet<_> = fields.iter().map(|field| escape::to_text(field)).collect();
-    with_hash(context, name, |hash| {
-        let before = hash.fields.len();
-        hash.fields.retain(|field, _| !fields.contains(field.as_str()));
-        hash.is_changed = hash.fields.len() < before;
-        Ok(Reply::count(before - hash.fields.len()))
-    })
+    update(context, name, &[], |hash| Ok(Reply::count(fields.iter().filter(|field| hash.remove(field)).count())))
 }
 
 pub(super) fn hexists(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, field], _) = split(arguments)?;
-    with_hash(context, name, |hash| Ok(hash.get(field).is_some().into()))
+    read(context, name, |hash, _| Ok(hash.get(field).is_some().into()))
 }
 
 pub(super) fn hlen(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name], _) = split(arguments)?;
-    with_hash(context, name, |hash| Ok(Reply::count(hash.fields.len())))
+    read(context, name, |hash, _| Ok(Reply::count(hash.len())))
 }
 
 pub(super) fn hstrlen(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, field], _) = split(arguments)?;
-    with_hash(context, name, |hash| Ok(Reply::count(hash.get(field).map_or(0, |value| value.len()))))
+    read(context, name, |hash, _| Ok(Reply::count(hash.get(field).map_or(0, |value| value.bytes().len()))))
 }
 
 pub(super) fn hincrby(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, field, by], _) = split(arguments)?;
     let by = whole_number(by)?;
-    with_hash(context, name, |hash| {
-        let number = hash.get(field).map_or(Some(0), |value| integer(&value)).ok_or(Failure::text("ERR hash value is not an integer"))?;
-        let sum = number.checked_add(by).ok_or(OVERFLOW)?;
-        hash.set(field, sum.to_string().as_bytes());
+    update(context, name, arguments, |hash| {
+        let number = hash.get(field).map_or(Some(0), |value| integer(&value.bytes()));
+        let sum = number.ok_or(Failure::text("ERR hash value is not an integer"))?.checked_add(by).ok_or(OVERFLOW)?;
+        hash.set_number(field, &sum.to_string());
         Ok(Reply::Integer(sum))
     })
 }
@@ -169,10 +127,10 @@ pub(super) fn hincrby(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
 pub(super) fn hincrbyfloat(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, field, by], _) = split(arguments)?;
     let by = Some(Float::parse(by).ok_or(NOT_FLOAT)?).filter(|by| by.is_finite()).ok_or(Failure::text("ERR value is NaN or Infinity"))?;
-    with_hash(context, name, |hash| {
-        let number = hash.get(field).map_or(Some(Float::ZERO), |value| Float::parse(&value));
+    update(context, name, arguments, |hash| {
+        let number = hash.get(field).map_or(Some(Float::ZERO), |value| Float::parse(&value.bytes()));
         let sum = number.ok_or(Failure::text("ERR hash value is not a float"))?.plus(by).ok_or(NOT_FINITE)?;
-        hash.set(field, sum.as_bytes());
+        hash.set_number(field, &sum);
         Ok(Reply::bulk(sum))
     })
 }
@@ -181,12 +139,17 @@ pub(super) fn hincrbyfloat(context: &mut Context<'_>, arguments: &[Bytes]) -> An
 pub(super) fn hscan(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, cursor], options) = split(arguments)?;
     scan::cursor(cursor)?;
-    with_hash(context, name, |hash| {
-        let options = scan::Options::parse(if hash.fields.is_empty() { &[] } else { options })?;
+    read(context, name, |hash, reader| {
+        let options = scan::Options::parse(if hash.len() == 0 { &[] } else { options })?;
         if options.type_name.is_some() {
             return Err(SYNTAX);
         }
-        let found = hash.pairs().filter(|[field, _]| options.pattern.matches(field)).flatten().map(Reply::Bulk);
-        Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(found.collect())]))
+        let mut found = Vec::new();
+        for [field, value] in hash.pairs() {
+            if options.pattern.matches_before(&field.bytes(), reader.context.deadline)? {
+                found.extend([reader.reply(Some(field))?, reader.reply(Some(value))?]);
+            }
+        }
+        Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(found)]))
     })
 }

@@ -4,6 +4,7 @@ mod client;
 mod counters;
 mod expiry;
 mod hashes;
+mod info;
 mod keys;
 mod publish;
 mod scan;
@@ -18,7 +19,14 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use kvstore_service::Need;
 
-pub(crate) use self::{counters::increment_of, scan::flushed_databases, strings::plain_puts, subcommands::check_subcommand};
+pub(crate) use self::{
+    counters::increment_of,
+    expiry::plain_ttl,
+    info::KeyCounts,
+    scan::flushed_databases,
+    strings::plain_puts,
+    subcommands::{check_subcommand, has_wrong_arity},
+};
 use crate::{
     command::{Answer, Context, Keys, Kind, Spec, Table},
     error::Failure,
@@ -129,7 +137,8 @@ const SPECS: &[Spec] = commands! {
     "ping"         -1 Plain    None     Nothing server::ping;
     "echo"          2 Plain    None     Nothing server::echo;
     "time"          1 Plain    None     Nothing server::time;
-    "info"         -1 Listing  None     Nothing server::info;
+    "info"         -1 Listing  None     Nothing info::info;
+    "memory"       -2 Read     Second   Header  info::memory;
     "command"      -1 Plain    None     Nothing server::command;
     "config"       -2 Session  None     Nothing server::config;
     "cluster"      -2 Session  None     Nothing |_, _| Err(Failure::text("ERR This instance has cluster support disabled"));

@@ -10,6 +10,7 @@ use crate::{
     databases::Database,
     error::{Failure, SYNTAX},
     glob::Glob,
+    keyspace::Count,
     limits::{KEYS_BYTES_MAX, SCAN_KEYS_MIN, SCAN_PAGES_MAX},
     listing::Listing,
     reply::Reply,
@@ -50,17 +51,17 @@ fn page(
     context: &mut Context<'_>,
     listing: &mut Listing,
     (limit, projection): (usize, Projection),
-    mut show: impl FnMut(&Key, &Content),
+    mut show: impl FnMut(&Key, &Content) -> Result<(), Failure>,
 ) -> Result<bool, Failure> {
     let Some(query) = listing.query(limit, projection) else { return Ok(false) };
     context.check_deadline()?;
+    let mut result = Ok(());
     let next = context.view.list(&query, |key, content| {
-        if listing.shows(key) {
-            show(key, content);
+        if result.is_ok() && listing.shows(key) {
+            result = show(key, content);
         }
     })?;
-    listing.advance(next);
-    Ok(true)
+    result.and(listing.advance(next)).map(|()| true)
 }
 
 const NAMES: (usize, Projection) = (PAGE_ENTRIES_MAX, Projection::Header);
@@ -73,14 +74,18 @@ pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let mut listing = Listing::new(context.view.caller(), Right::Read, database, &options.pattern.prefix(), after)?;
     let projection = if options.type_name.is_some() { Projection::Full } else { Projection::Header };
     let (mut names, mut left) = (Vec::new(), options.count.clamp(SCAN_KEYS_MIN, PAGE_ENTRIES_MAX));
+    let deadline = context.deadline;
     // A page ends with each of the caller's prefixes, and within each other database.
     for _ in 0..SCAN_PAGES_MAX {
         let has_read = page(context, &mut listing, (left, projection), |key, content| {
             left = left.saturating_sub(1);
             let name = database.name(key);
-            if options.pattern.matches(&name) && options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content)) {
+            if options.pattern.matches_before(&name, deadline)?
+                && options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content))
+            {
                 names.push(Reply::bulk(name));
             }
+            Ok(())
         })?;
         if !has_read || left < SCAN_KEYS_MIN / 2 {
             break;
@@ -96,43 +101,51 @@ pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 
 pub(super) fn keys(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([pattern], _) = split(arguments)?;
-    let (pattern, database) = (Glob::new(pattern)?, context.client.database);
+    let (pattern, database, deadline) = (Glob::new(pattern)?, context.client.database, context.deadline);
     let mut listing = Listing::new(context.view.caller(), Right::Read, database, &pattern.prefix(), None)?;
-    let (mut names, mut bytes) = (Vec::new(), 0);
+    let (mut names, mut name_bytes, mut charged) = (Vec::new(), 0, 0);
     while page(context, &mut listing, NAMES, |key, _| {
         let name = database.name(key);
-        if pattern.matches(&name) {
-            bytes += name.len() + size_of::<Reply>();
+        if pattern.matches_before(&name, deadline)? {
+            name_bytes += name.len();
             names.push(Reply::bulk(name));
         }
+        if name_bytes > KEYS_BYTES_MAX { Err(Failure::Limit("too many keys match; use SCAN")) } else { Ok(()) }
     })? {
-        if bytes > KEYS_BYTES_MAX {
-            return Err(Failure::Limit("too many keys match; use SCAN"));
-        }
+        let weight = name_bytes + names.len() * size_of::<Reply>();
+        context.charge(weight - std::mem::replace(&mut charged, weight))?;
     }
     Ok(Reply::Array(names))
 }
 
-/// The keys of a database, and how many of them expire.
-pub(super) fn count(context: &mut Context<'_>, database: Database) -> Result<(usize, usize), Failure> {
+pub(super) fn count(context: &mut Context<'_>, database: Database) -> Result<Count, Failure> {
     let mut listing = Listing::new(context.view.caller(), Right::Read, database, "", None)?;
-    let (mut keys, mut expiring) = (0, 0);
+    let mut count = Count::default();
     while page(context, &mut listing, NAMES, |_, content| {
-        keys += 1;
-        expiring += usize::from(content.ttl.is_some());
+        count.keys += 1;
+        count.expiring += usize::from(content.ttl.is_some());
+        Ok(())
     })? {}
-    Ok((keys, expiring))
+    Ok(count)
+}
+
+/// Adds the keys of the next page to a list. Returns `false` if there was no page left.
+fn collect_page(context: &mut Context<'_>, listing: &mut Listing, keys: &mut Vec<Key>) -> Result<bool, Failure> {
+    page(context, listing, NAMES, |key, _| {
+        keys.push(key.clone());
+        Ok(())
+    })
 }
 
 pub(super) fn dbsize(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
-    Ok(Reply::count(count(context, context.client.database)?.0))
+    Ok(Reply::count(count(context, context.client.database)?.keys))
 }
 
 pub(super) fn randomkey(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
     let database = context.client.database;
     let mut listing = Listing::new(context.view.caller(), Right::Read, database, "", None)?;
     let mut keys = Vec::new();
-    while keys.is_empty() && page(context, &mut listing, NAMES, |key, _| keys.push(key.clone()))? {}
+    while keys.is_empty() && collect_page(context, &mut listing, &mut keys)? {}
     Ok(keys.get(rand::random_range(0..keys.len().max(1))).map_or(Reply::Null, |key| Reply::bulk(database.name(key))))
 }
 
@@ -148,7 +161,7 @@ pub(super) fn flush(context: &mut Context<'_>, command: &str, arguments: &[Bytes
     for database in flushed_databases(command, arguments, context.client.database)? {
         let mut listing = Listing::new(context.view.caller(), Right::Write, database, "", None)?;
         let mut keys = Vec::new();
-        while page(context, &mut listing, NAMES, |key, _| keys.push(key.clone()))? {
+        while collect_page(context, &mut listing, &mut keys)? {
             keys.drain(..).try_for_each(|key| context.view.delete(&key))?;
         }
     }

@@ -1,21 +1,15 @@
-//! What a client asks of the server as a whole: PING, ECHO, TIME, INFO, COMMAND, CONFIG GET.
-
-use std::fmt::Write;
+//! Commands about the server: PING, ECHO, TIME, COMMAND, CONFIG GET.
 
 use bytes::Bytes;
 
-use super::{scan, subcommands::other_subcommand};
+use super::subcommands::other_subcommand;
 use crate::{
     command::{Answer, Context, Keys, Kind, Spec, split, word},
-    databases::Database,
     error::{Failure, SYNTAX},
     glob::Glob,
     limits::DATABASES,
     reply::Reply,
 };
-
-/// Frameworks refuse older versions, and send commands that are not here to newer ones.
-pub(super) const REDIS_VERSION: &str = "7.2.4";
 
 pub(super) fn ping(_: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     match arguments {
@@ -32,49 +26,6 @@ pub(super) fn echo(_: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 pub(super) fn time(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
     let micros = context.view.now().as_micros();
     Ok(Reply::Array([micros / 1_000_000, micros % 1_000_000].map(|part| Reply::bulk(part.to_string())).into()))
-}
-
-pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
-    let asked: Vec<String> = arguments.iter().map(|section| word(section)).collect();
-    let names = |wanted: &[&str]| asked.iter().any(|name| wanted.contains(&name.as_str()));
-    let (node, all) = (context.node, names(&["all", "everything"]));
-    let (uptime, memory) = (node.started_at.elapsed().as_secs(), resident_bytes());
-    let server = format!(
-        "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\n\
-         uptime_in_seconds:{uptime}\nuptime_in_days:{}\n",
-        env!("CARGO_PKG_VERSION"),
-        usize::BITS,
-        std::process::id(),
-        node.port,
-        uptime / 86_400,
-    );
-    let mut sections = vec![
-        ("Server", server),
-        ("Clients", format!("connected_clients:{}\n", node.clients.lock().len())),
-        ("Memory", format!("used_memory:{memory}\nused_memory_human:{}M\nmaxmemory:0\nmaxmemory_policy:noeviction\n", memory >> 20)),
-        ("Persistence", "loading:0\naof_enabled:1\n".into()),
-        ("Replication", "role:master\nconnected_slaves:0\n".into()),
-        ("Cluster", "cluster_enabled:0\n".into()),
-    ];
-    sections.retain(|(name, _)| all || asked.is_empty() || names(&["default", &name.to_lowercase()]));
-    // Counting reads every key, and clients send a plain INFO whenever they connect.
-    if all || names(&["keyspace"]) {
-        let mut lines = String::new();
-        for database in Database::all() {
-            if let (keys @ 1.., expiring) = scan::count(context, database)? {
-                let _ = writeln!(lines, "db{}:keys={keys},expires={expiring},avg_ttl=0", database.number());
-            }
-        }
-        sections.push(("Keyspace", lines));
-    }
-    let sections: Vec<String> = sections.iter().map(|(name, lines)| format!("# {name}\n{lines}")).collect();
-    Ok(Reply::Text(sections.join("\n").replace('\n', "\r\n").into()))
-}
-
-fn resident_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-    kib.unwrap_or(0) << 10
 }
 
 pub(super) fn config(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -111,7 +62,8 @@ pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
         ("count", []) => Reply::count(table.specs.len()),
         ("info", []) => all(),
         ("info", names) => {
-            Reply::Array(names.iter().map(|name| table.find(name).map_or(Reply::Null, |(_, spec)| description(spec))).collect())
+            let described = names.iter().map(|name| table.find(name).map_or(Reply::Null, |(_, spec)| description(spec)));
+            Reply::Array(described.map(|reply| context.charge(reply.weight()).map(|()| reply)).collect::<Result<_, _>>()?)
         }
         ("list", []) => listed(Glob::ALL),
         ("list", [filter, by, value]) if word(filter) == "filterby" => match word(by).as_str() {
@@ -141,6 +93,7 @@ fn description(spec: &Spec) -> Reply {
     let places = match spec.keys {
         Keys::None | Keys::Counted => [0, 0, 0],
         Keys::First => [1, 1, 1],
+        Keys::Second => [2, 2, 1],
         Keys::FirstTwo => [1, 2, 1],
         Keys::All => [1, -1, 1],
         Keys::Pairs => [1, -1, 2],

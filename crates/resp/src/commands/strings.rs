@@ -6,12 +6,13 @@ use kvstore_types::{Item, Key, Mutation, Projection};
 
 use super::{
     expiry::{Deadline, EX, EXAT, PX, PXAT, Unit},
-    values::{is_json, string},
+    values::string,
 };
 use crate::{
     command::{Answer, Context, split, whole_number, word},
     databases::Database,
     error::{Failure, SYNTAX},
+    hash::is_json,
     reply::Reply,
 };
 
@@ -172,6 +173,7 @@ pub(super) fn getex(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 }
 
 pub(super) fn mget(context: &mut Context<'_>, names: &[Bytes]) -> Answer {
+    context.charge(names.len() * size_of::<Reply>())?;
     names.iter().map(|name| Ok(value(context, &context.key(name)?)?.into())).collect::<Result<_, _>>().map(Reply::Array)
 }
 

@@ -22,6 +22,7 @@ fn subcommands(command: &str) -> &'static [(&'static str, i8)] {
         ],
         "command" => &[("count", 2), ("info", -2), ("list", -2), ("getkeys", -3)],
         "config" => &[("get", -3)],
+        "memory" => &[("usage", -3)],
         "pubsub" => &[("channels", -2), ("numsub", -2), ("numpat", 2)],
         "script" => &[("load", 3), ("exists", -3), ("flush", -2)],
         _ => &[],
@@ -40,6 +41,11 @@ pub(crate) fn check_subcommand(command: &str, second: &[u8], words: usize) -> Re
         Some(_) => Err(Failure::arity(&format!("{command}|{name}"))),
         None => Err(Failure::unknown_subcommand(&command.to_uppercase(), second)),
     }
+}
+
+/// Whether the second word is a known subcommand that does not accept this many words.
+pub(crate) fn has_wrong_arity(command: &str, second: &[u8], words: usize) -> bool {
+    subcommands(command).iter().any(|(name, arity)| second.eq_ignore_ascii_case(name.as_bytes()) && !takes(*arity, words))
 }
 
 /// HELP, or the error for what a command's handler does not take.

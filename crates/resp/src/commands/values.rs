@@ -1,20 +1,13 @@
 //! Redis's types of stored values: a JSON object is a hash, and all else a string.
 
 use kvstore_service::Content;
-use kvstore_types::{Key, MediaType, Projection};
+use kvstore_types::{Key, Projection};
 
 use crate::{
     command::Context,
     error::{Failure, WRONG_TYPE},
+    hash::is_hash,
 };
-
-pub(super) fn is_json(content: &Content) -> bool {
-    content.media_type.as_ref().is_some_and(MediaType::is_json)
-}
-
-pub(super) fn is_hash(content: &Content) -> bool {
-    is_json(content) && content.bytes.trim_ascii_start().starts_with(b"{")
-}
 
 pub(super) fn type_name(content: &Content) -> &'static str {
     if is_hash(content) { "hash" } else { "string" }

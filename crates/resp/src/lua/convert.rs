@@ -1,96 +1,193 @@
 //! Conversions between Lua's values and the protocol's, by Redis's rules for RESP2 within scripts.
 
 use bytes::Bytes;
-use mlua::{Lua, MultiValue, Table, Value};
+use kvstore_service::Budget;
+use mlua::{Lua, Table, Value};
 
+use super::quota::{ELEMENT_BYTES, Quota};
 use crate::{
     command::Answer,
-    error::{Failure, REPLY_TOO_LARGE},
-    limits::TABLE_DEPTH_MAX,
+    error::{Failure, REPLY_TOO_LARGE, TOO_LONG},
+    limits::{ARGUMENTS_MAX, REPLIES_BYTES_MAX, TABLE_DEPTH_MAX},
+    memory_meter::MemoryMeter,
     reply::Reply,
 };
 
 /// A command's reply as a script gets it.
-pub(super) fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value<'_>> {
-    let tagged = |tag, text: &[u8]| lua.create_table_from([(tag, lua.create_string(text)?)]).map(Value::Table);
+pub(super) fn to_lua(lua: &Lua, quota: Quota, reply: Reply) -> mlua::Result<Value> {
+    let tagged = |tag, text: &[u8]| lua.create_table_from([(tag, quota.create_string(lua, text)?)]).map(Value::Table);
     match reply {
         Reply::Status(text) => tagged("ok", &text),
         Reply::Error(text) => tagged("err", &text),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
         Reply::Double(number) => Ok(Value::Number(number)),
-        Reply::Bulk(bytes) | Reply::Text(bytes) => lua.create_string(bytes).map(Value::String),
+        Reply::Bulk(bytes) | Reply::BigNumber(bytes) | Reply::Verbatim(_, bytes) => quota.create_string(lua, &bytes).map(Value::String),
         Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
         Reply::Array(all) | Reply::Set(all) | Reply::Map(all) | Reply::Push(all) => {
+            quota.check(lua, all.len() * ELEMENT_BYTES)?;
             let table = lua.create_table_with_capacity(all.len(), 0)?;
-            all.into_iter().try_for_each(|element| table.raw_push(to_lua(lua, element)?))?;
+            all.into_iter().try_for_each(|element| table.raw_push(to_lua(lua, quota, element)?))?;
             Ok(Value::Table(table))
         }
     }
 }
 
-/// The arguments of `redis.call`. One string may be given many times, so their copies have a limit.
-pub(super) fn to_arguments(values: MultiValue<'_>, mut room: usize) -> Result<Vec<Bytes>, Failure> {
-    let argument = |value| match value {
-        Value::String(text) => {
-            room = room.checked_sub(text.as_bytes().len()).ok_or(Failure::Limit("the script's command is too large"))?;
-            Ok(Bytes::copy_from_slice(text.as_bytes()))
-        }
-        Value::Integer(number) => Ok(number.to_string().into()),
-        Value::Number(number) => Ok(number.to_string().to_lowercase().into()),
-        _ => Err(Failure::text("ERR Lua redis lib command arguments must be strings or integers")),
-    };
-    values.into_iter().map(argument).collect()
+/// The shortest text that reads back as the same number.
+pub(super) fn number_text(number: f64) -> String {
+    match number.abs() {
+        0.0 => "0".into(),
+        _ if !number.is_finite() => number.to_string().to_lowercase(),
+        ..1e-9 => format!("{number:e}"),
+        1e21.. => format!("{number:e}").replace('e', "e+"),
+        _ => number.to_string(),
+    }
 }
 
-/// A script's result as its client gets it. Tables may hold themselves, or each other many times: `room` is the bytes that are left.
-pub(super) fn to_reply(value: Value<'_>, depth: usize, room: &mut usize) -> Answer {
-    let reply = match value {
-        Value::Boolean(true) => Reply::Integer(1),
-        Value::Integer(number) => Reply::Integer(number.into()),
-        Value::Number(number) => Reply::Integer(number as i64),
-        Value::String(text) => Reply::Bulk(Bytes::copy_from_slice(text.as_bytes())),
-        Value::Table(_) if depth >= TABLE_DEPTH_MAX => return Err(Failure::text("ERR reached lua stack limit")),
-        Value::Table(table) => {
-            *room = room.checked_sub(size_of::<Reply>()).ok_or(REPLY_TOO_LARGE)?;
-            return table_to_reply(&table, depth + 1, room);
-        }
-        _ => Reply::Null,
-    };
-    *room = room.checked_sub(reply.weight()).ok_or(REPLY_TOO_LARGE)?;
-    Ok(reply)
+/// Copies values out of a script's heap. A script can refer to one string or table many times, so the copies have their own limit and
+/// count against the memory budget for as long as the exporter exists.
+pub(super) struct Exporter<'a> {
+    quota: Quota,
+    budget: &'a Budget,
+    meter: MemoryMeter,
 }
 
-fn table_to_reply(table: &Table<'_>, depth: usize, room: &mut usize) -> Answer {
-    let broken = |error: mlua::Error| Failure::from(format!("ERR {error}"));
-    let member = |name| table.raw_get::<_, Value<'_>>(name).map_err(broken);
-    for (name, tagged) in [("err", Reply::Error as fn(Bytes) -> Reply), ("ok", Reply::Status)] {
-        if let Value::String(text) = member(name)? {
-            *room = room.checked_sub(text.as_bytes().len()).ok_or(REPLY_TOO_LARGE)?;
-            return Ok(tagged(Bytes::copy_from_slice(text.as_bytes())));
+impl<'a> Exporter<'a> {
+    pub(super) fn new(quota: Quota, budget: &'a Budget) -> Self {
+        Self { quota, budget, meter: MemoryMeter::default() }
+    }
+
+    /// The arguments of `redis.call`.
+    pub(super) fn arguments(&mut self, values: &Table, count: usize, bytes_max: usize) -> Result<Vec<Bytes>, Failure> {
+        let too_large = Failure::Limit("the script's command is too large");
+        if count > ARGUMENTS_MAX {
+            return Err(too_large);
+        }
+        let mut bytes = 0;
+        let argument = |index| match values.raw_get(index).map_err(broken)? {
+            Value::String(text) => {
+                let text = text.as_bytes();
+                bytes += text.len();
+                if bytes > bytes_max {
+                    return Err(too_large.clone());
+                }
+                self.meter.add(self.budget, size_of::<Bytes>() + text.len())?;
+                Ok(Bytes::copy_from_slice(&text))
+            }
+            Value::Integer(number) => Ok(number.to_string().into()),
+            Value::Number(number) => Ok(number_text(number).into()),
+            _ => Err(Failure::text("ERR Lua redis lib command arguments must be strings or integers")),
+        };
+        (1..=count).map(argument).collect()
+    }
+
+    /// A script's result as its client gets it.
+    pub(super) fn reply(&mut self, value: &Value, depth: usize) -> Answer {
+        self.quota.check_time().map_err(|_| TOO_LONG)?;
+        self.charge(size_of::<Reply>())?;
+        Ok(match value {
+            Value::Boolean(true) => Reply::Integer(1),
+            Value::Integer(number) => Reply::Integer(*number),
+            Value::Number(number) => Reply::Integer(*number as i64),
+            Value::String(text) => Reply::Bulk(self.copy(&text.as_bytes())?),
+            Value::Table(_) if depth >= TABLE_DEPTH_MAX => return Err(Failure::text("ERR reached lua stack limit")),
+            Value::Table(table) => match self.tagged_scalar(table)? {
+                Some(reply) => reply,
+                None => self.collection(table, depth + 1)?,
+            },
+            _ => Reply::Null,
+        })
+    }
+
+    /// Converts a table such as `{err = "..."}`. It is not inlined, so that the recursion needs less stack.
+    #[inline(never)]
+    fn tagged_scalar(&mut self, table: &Table) -> Result<Option<Reply>, Failure> {
+        if let Value::String(text) = field(table, "err")? {
+            let text = text.as_bytes();
+            let mut line = until_nul(&text);
+            while let [rest @ .., b'\r' | b'\n'] = line {
+                line = rest;
+            }
+            return Ok(Some(Reply::Error(self.copy(line)?)));
+        }
+        if let Value::String(text) = field(table, "ok")? {
+            return Ok(Some(Reply::Status(self.copy(until_nul(&text.as_bytes()))?)));
+        }
+        Ok(match (field(table, "double")?, field(table, "big_number")?, field(table, "verbatim_string")?) {
+            (Value::Integer(number), ..) => Some(Reply::Double(number as f64)),
+            (Value::Number(number), ..) => Some(Reply::Double(number)),
+            (_, Value::String(digits), _) => {
+                let digits = self.copy(&digits.as_bytes())?;
+                Some(Reply::BigNumber(digits.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect()))
+            }
+            (_, _, Value::Table(verbatim)) => match (field(&verbatim, "format")?, field(&verbatim, "string")?) {
+                (Value::String(name), Value::String(text)) => {
+                    let mut format = *b"   ";
+                    format.iter_mut().zip(until_nul(&name.as_bytes())).for_each(|(target, byte)| *target = *byte);
+                    Some(Reply::Verbatim(format, self.copy(&text.as_bytes())?))
+                }
+                _ => None,
+            },
+            _ => None,
+        })
+    }
+
+    fn collection(&mut self, table: &Table, depth: usize) -> Answer {
+        let mut elements = Vec::new();
+        let (source, kind) = match (field(table, "map")?, field(table, "set")?) {
+            (Value::Table(map), _) => (map, Collection::Map),
+            (_, Value::Table(set)) => (set, Collection::Set),
+            _ => (table.clone(), Collection::Array),
+        };
+        for value in kind.values(&source) {
+            elements.push(self.reply(&value?, depth)?);
+        }
+        elements.shrink_to_fit();
+        Ok(match kind {
+            Collection::Map => Reply::Map(elements),
+            Collection::Set => Reply::Set(elements),
+            Collection::Array => Reply::Array(elements),
+        })
+    }
+
+    fn copy(&mut self, bytes: &[u8]) -> Result<Bytes, Failure> {
+        self.charge(bytes.len()).map(|()| Bytes::copy_from_slice(bytes))
+    }
+
+    fn charge(&mut self, bytes: usize) -> Result<(), Failure> {
+        if self.meter.bytes() + bytes > REPLIES_BYTES_MAX { Err(REPLY_TOO_LARGE) } else { self.meter.add(self.budget, bytes) }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Collection {
+    Map,
+    Set,
+    Array,
+}
+
+impl Collection {
+    /// The values that make up the reply. The iterator is boxed to keep it out of the recursion's stack frames.
+    #[inline(never)]
+    fn values(self, table: &Table) -> Box<dyn Iterator<Item = Result<Value, Failure>> + '_> {
+        let pairs = || table.pairs::<Value, Value>().map(|pair| pair.map_err(broken));
+        match self {
+            Self::Map => Box::new(pairs().flat_map(|pair| [pair.clone().map(|(name, _)| name), pair.map(|(_, value)| value)])),
+            Self::Set => Box::new(pairs().map(|pair| pair.map(|(member, _)| member))),
+            Self::Array => Box::new(table.sequence_values().map(|value| value.map_err(broken))),
         }
     }
-    let mut elements = Vec::new();
-    match (member("double")?, member("map")?, member("set")?) {
-        (Value::Integer(number), ..) => Ok(Reply::Double(number.into())),
-        (Value::Number(number), ..) => Ok(Reply::Double(number)),
-        (_, Value::Table(map), _) => {
-            for pair in map.pairs() {
-                let (name, value) = pair.map_err(broken)?;
-                elements.extend([to_reply(name, depth, room)?, to_reply(value, depth, room)?]);
-            }
-            Ok(Reply::Map(elements))
-        }
-        (_, _, Value::Table(set)) => {
-            for pair in set.pairs::<_, Value<'_>>() {
-                elements.push(to_reply(pair.map_err(broken)?.0, depth, room)?);
-            }
-            Ok(Reply::Set(elements))
-        }
-        _ => {
-            for element in table.clone().sequence_values() {
-                elements.push(to_reply(element.map_err(broken)?, depth, room)?);
-            }
-            Ok(Reply::Array(elements))
-        }
-    }
+}
+
+#[inline(never)]
+fn field(table: &Table, name: &str) -> Result<Value, Failure> {
+    table.raw_get(name).map_err(broken)
+}
+
+/// Redis treats errors and status replies as C strings.
+fn until_nul(text: &[u8]) -> &[u8] {
+    text.split(|byte| *byte == 0).next().unwrap_or_default()
+}
+
+fn broken(error: mlua::Error) -> Failure {
+    format!("ERR {error}").into()
 }

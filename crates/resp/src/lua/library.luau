@@ -1,82 +1,51 @@
--- The environment of scripts: Redis's library over a part of Luau's, all of it read-only, so that no script leaves anything to the next.
--- Gives the environment, and the function that runs a script.
-local sha1hex, log, encode, decode, null = ...
+-- The environment of scripts: the Redis library on top of a subset of Luau's. Every table is read-only, so a script cannot leave anything
+-- behind for the next one. This chunk returns the environment and the function that runs a script.
+local sha1hex, log, encode, decode, null, JSON_DEPTH_MAX = ...
 
--- Of the script under way.
-local command, keys, arguments, failed_line
+local find, gsub, sub = string.find, string.gsub, string.sub
+
+-- The state of the running script.
+local command, keys, arguments, json_settings
+
+-- Errors
 
 local function raise(message)
-    failed_line = debug.info(3, "l")
-    error({ err = message }, 0)
+    error({ err = "ERR " .. message }, 0)
 end
 
-local redis = {
-    LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
-    REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
-    REDIS_VERSION = "7.2.4", REDIS_VERSION_NUM = 0x070204,
-}
-
-function redis.pcall(...)
-    return (command(...))
-end
-
-function redis.call(...)
-    local reply = command(...)
-    if type(reply) == "table" and reply.err then
-        raise(reply.err)
-    end
-    return reply
-end
-
-function redis.error_reply(text)
-    if type(text) ~= "string" then
-        return { err = "ERR wrong number or type of arguments" }
-    end
-    text = string.gsub(text, "^%-", "")
-    return { err = if string.find(text, " ", 1, true) then text else "ERR " .. text }
-end
-
-function redis.status_reply(text)
-    return if type(text) == "string" then { ok = text } else { err = "ERR wrong number or type of arguments" }
-end
-
-function redis.sha1hex(...)
-    if select("#", ...) ~= 1 then
-        raise("ERR wrong number of arguments")
-    end
-    local text = ...
-    return sha1hex(if type(text) == "string" or type(text) == "number" then tostring(text) else "")
-end
-
-function redis.log(level, ...)
-    if select("#", ...) == 0 then
-        raise("ERR redis.log() requires two arguments or more.")
-    end
-    local words = { ... }
-    for index = 1, select("#", ...) do
-        words[index] = tostring(words[index])
-    end
-    log(table.concat(words, " "))
-end
-
--- Effects are what is replicated, always.
-function redis.replicate_commands()
-    return true
-end
-
-local function converter(convert)
-    return function(value)
-        local result, fault = convert(value)
-        if fault then
-            error(fault, 2)
+-- The line that the script is executing.
+local function script_line()
+    for level = 2, 20 do
+        local source, line = debug.info(level, "sl")
+        if source == "user_script" then
+            return line
         end
-        return result
     end
+    return nil
 end
 
--- A script can't catch the end of its time or memory, which come as an error of the host or with Luau's own text.
+-- A script must not catch the end of its time or memory. The host raises those errors as userdata. Luau raises them as strings, and it
+-- uses different ones if the allocation was for its stack.
 local function is_fatal(fault)
-    return type(fault) == "userdata" and fault ~= null or fault == "not enough memory"
+    if type(fault) ~= "string" then
+        return type(fault) == "userdata" and fault ~= null
+    end
+    local ending = sub(fault, -50)
+    return fault == "not enough memory"
+        or fault == "error in error handling"
+        or find(ending, "too many results to unpack$") ~= nil
+        or find(ending, "stack overflow %([%a ]+%)$") ~= nil
+end
+
+-- Returns the text of an error as Redis words it, with a position in the script instead of one in this file.
+local function reword(text, line)
+    if line and sub(text, 1, 6) == "redis:" then
+        text = gsub(text, "^redis:%d+:", "user_script:" .. line .. ":")
+    end
+    if sub(text, -34) == "attempt to modify a readonly table" then
+        return sub(text, 1, -35) .. "Attempt to modify a readonly table"
+    end
+    return text
 end
 
 local function caught(succeeded, ...)
@@ -86,6 +55,8 @@ local function caught(succeeded, ...)
     local fault = ...
     if is_fatal(fault) then
         error(fault, 0)
+    elseif type(fault) == "string" then
+        return false, reword(fault, script_line())
     end
     return false, if type(fault) == "table" and type(rawget(fault, "err")) == "string" then fault.err else fault
 end
@@ -97,36 +68,156 @@ local function handled(handler, succeeded, ...)
     return false, handler(...)
 end
 
--- Luau looks at the time in calls, loops and patterns alone. These functions could run for hours without one.
-local find, sort = string.find, table.sort
-string.split, table.move = nil, nil
+-- The redis table
 
-function string.find(text, pattern, start, is_plain)
-    if type(pattern) ~= "string" or #pattern <= 256 or not is_plain and find(pattern, "[%^%$%*%+%?%.%(%[%%%-]") then
-        return find(text, pattern, start, is_plain)
+local redis = {
+    LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+    REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+    REDIS_VERSION = "7.2.4", REDIS_VERSION_NUM = 0x070204,
+}
+
+-- The arguments are passed as one table, because the host would need to allocate a reference for each separate argument.
+function redis.pcall(...)
+    return (command({ ... }, select("#", ...)))
+end
+
+function redis.call(...)
+    local reply = command({ ... }, select("#", ...))
+    if type(reply) == "table" and reply.err then
+        error(reply, 0)
     end
-    local first, last = find(text, string.gsub(pattern, "%p", "%%%0") .. "()", start)
-    if first then
-        return first, last
+    return reply
+end
+
+local function is_one_string(...)
+    return select("#", ...) == 1 and type((...)) == "string"
+end
+
+function redis.error_reply(...)
+    if not is_one_string(...) then
+        return { err = "ERR wrong number or type of arguments" }
     end
-    return nil
+    local message = string.match(..., "^%-?([^%z]*)")
+    local code, space = "ERR", find(message, " ", 1, true)
+    if space then
+        code, message = sub(message, 1, space - 1), sub(message, space + 1)
+    end
+    local first = find(message, "[^\r\n]")
+    return { err = code .. " " .. (if first then string.match(message, "^.*[^\r\n]", first) else "") }
 end
 
-local function is_less(a, b)
-    return a < b
+function redis.status_reply(...)
+    return if is_one_string(...) then { ok = ... } else { err = "ERR wrong number or type of arguments" }
 end
 
-function table.sort(list, comes_first)
-    return sort(list, comes_first or is_less)
+function redis.sha1hex(...)
+    if select("#", ...) ~= 1 then
+        raise("wrong number of arguments")
+    end
+    local text = ...
+    return sha1hex(if type(text) == "string" or type(text) == "number" then tostring(text) else "")
 end
+
+function redis.log(level, ...)
+    if select("#", ...) == 0 then
+        raise("redis.log() requires two arguments or more.")
+    end
+    local words = { ... }
+    for index = 1, select("#", ...) do
+        words[index] = tostring(words[index])
+    end
+    log(table.concat(words, " "))
+end
+
+-- The effects of a script are always stored and replicated, so these two functions change nothing.
+function redis.replicate_commands()
+    return true
+end
+
+function redis.set_repl(...)
+    if select("#", ...) ~= 1 then
+        raise("redis.set_repl() requires one argument.")
+    end
+    local flags = tonumber((...)) or 0
+    if flags <= -1 or flags >= 4 then
+        raise("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
+    end
+end
+
+-- The cjson table
+
+local JSON_DEFAULTS = table.freeze({
+    encode_max_depth = JSON_DEPTH_MAX, decode_max_depth = JSON_DEPTH_MAX, encode_invalid_numbers = false, encode_keep_buffer = true,
+})
+
+local cjson = { null = null }
+
+local function converted(result, fault)
+    if fault then
+        error(fault, 3)
+    end
+    return result
+end
+
+function cjson.encode(value)
+    return converted(encode(value, json_settings.encode_max_depth, json_settings.encode_invalid_numbers))
+end
+
+function cjson.decode(text)
+    if type(text) ~= "string" and type(text) ~= "number" then
+        error("bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")", 2)
+    end
+    return converted(decode(tostring(text), json_settings.decode_max_depth))
+end
+
+-- Each setting is a function that changes the value if it gets one, and returns the value.
+for name, default in JSON_DEFAULTS do
+    cjson[name] = function(value)
+        if value == nil then
+            return json_settings[name]
+        elseif type(default) == "number" then
+            value = math.floor(tonumber(value) or 0)
+            if not (value >= 1) then
+                error("bad argument #1 to '" .. name .. "' (expected integer between 1 and 2147483647)", 2)
+            end
+            value = math.min(value, JSON_DEPTH_MAX)
+        elseif value == "on" or value == "off" then
+            value = value == "on"
+        elseif type(value) ~= "boolean" then
+            error("bad argument #1 to '" .. name .. "' (invalid option)", 2)
+        end
+        json_settings = table.clone(json_settings)
+        json_settings[name] = value
+        return value
+    end
+end
+
+-- Functions of Lua 5.1 that Luau lacks
+
+math.mod, string.gfind = math.fmod, string.gmatch
+
+-- A script cannot stop or tune the collector, because later scripts use the same interpreter.
+local function collect(option)
+    if option == nil or option == "collect" or option == "step" then
+        collectgarbage("collect")
+        return if option == "step" then true else 0
+    elseif option == "count" then
+        return collectgarbage("count")
+    elseif option == "stop" or option == "restart" or option == "setpause" or option == "setstepmul" then
+        return 0
+    end
+    error("bad argument #1 to 'collectgarbage' (invalid option '" .. tostring(option) .. "')", 2)
+end
+
+-- The environment
 
 local environment = {
-    redis = table.freeze(redis),
-    cjson = table.freeze({ encode = converter(encode), decode = converter(decode), null = null }),
+    redis = table.freeze(redis), cjson = table.freeze(cjson),
     math = table.freeze(math), string = table.freeze(string), table = table.freeze(table),
     assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
     rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
     tonumber = tonumber, tostring = tostring, type = type, unpack = unpack, _VERSION = "Lua 5.1",
+    collectgarbage = collect, gcinfo = gcinfo,
     pcall = function(...)
         return caught(pcall(...))
     end,
@@ -148,19 +239,26 @@ setmetatable(environment, table.freeze({
 table.freeze(environment)
 table.freeze(getmetatable(""))
 
--- Gives the script's result; or nil, its error and the line of that.
+local failed_line
+
+local function note_line(fault)
+    failed_line = script_line()
+    return fault
+end
+
+-- Returns "ok" and the result, "fatal" and the error, or "error" with the text and the line.
 return environment, function(script, ...)
     command, keys, arguments = ...
-    failed_line = nil
-    local succeeded, result = pcall(script)
+    json_settings, failed_line = JSON_DEFAULTS, nil
+    local succeeded, result = xpcall(script, note_line)
     command, keys, arguments = nil, nil, nil
     if succeeded then
-        return result
+        return "ok", result
     elseif is_fatal(result) then
-        error(result, 0)
-    elseif type(result) == "table" and type(rawget(result, "err")) == "string" then
-        return nil, result.err, failed_line
+        return "fatal", result
+    elseif type(result) == "table" then
+        local text = rawget(result, "err")
+        return "error", if type(text) == "string" then text else "ERR unknown error", failed_line
     end
-    local text = tostring(result)
-    return nil, "ERR " .. text, tonumber(string.match(text, "^user_script:(%d+):") or "")
+    return "error", "ERR " .. reword(tostring(result), failed_line), failed_line
 end

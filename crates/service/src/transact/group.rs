@@ -1,136 +1,115 @@
 //! A group of transactions under its key locks: one read of the declared keys, each transaction in turn on one view, one commit, and all
 //! of it again after a conflict. It does not know what a transaction computes.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kvstore_storage::Reason;
-use kvstore_types::{Consistency, Key, Projection};
-use tokio::{runtime::Handle, sync::Semaphore, time::Instant};
+use kvstore_storage::{Held, Reason};
+use kvstore_types::{Consistency, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
+use tokio::{runtime::Handle, time::Instant};
 
 use super::{
+    job::{Attempt, Job, Need},
     key_locks::{KeyLocks, Locker},
+    threads::Threads,
     view::View,
 };
-use crate::{
-    Caller, Service, ServiceError,
-    limits::{INLINE_WORK_BYTES_MAX, TRANSACTION_READS_MAX, TRANSACTION_THREADS, TRANSACTION_WAIT_MS_MAX},
-    service::Written,
-};
+use crate::{Caller, Service, ServiceError, limits::TRANSACTION_READS_MAX, service::Written};
 
-/// What a transaction will do with a key, so that it is read beforehand.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
-    /// It overwrites or deletes the key.
-    Nothing,
-    /// It asks for presence, type or expiry.
-    Header,
-    /// It asks for the value.
-    Value,
-}
-
-/// A transaction, as far as it is known before it runs.
-#[derive(Debug)]
-pub struct Transaction {
-    /// The session's caller.
-    pub caller: Arc<Caller>,
-    /// The keys that it locks, and that are read before it runs.
-    pub keys: Vec<(Key, Need)>,
-    /// How many operations it has, about.
-    pub steps: usize,
-    /// It may take long, list keys, or use keys that it did not declare: it runs on a thread of its own.
-    pub may_block: bool,
-    /// How often it is repeated after a conflict.
-    pub retries: u32,
-}
-
-/// A transaction's closure with the way back to its session.
-pub(super) trait Work: Send {
-    /// Runs the closure and keeps its result. `false`: its writes are to be undone.
-    fn run(&mut self, view: &mut View) -> bool;
-    /// Answers; with the last result, where that is committed.
-    fn finish(self: Box<Self>, is_committed: Result<bool, ServiceError>);
-}
-
-pub(super) struct Job {
-    pub(super) transaction: Transaction,
-    pub(super) work: Box<dyn Work>,
-    pub(super) queued_at: Instant,
-}
-
-impl Locker for Job {
-    fn keys(&self) -> impl Iterator<Item = &Key> {
-        self.transaction.keys.iter().map(|(key, _)| key)
-    }
-}
-
-impl Job {
-    fn deadline(&self) -> Instant {
-        self.queued_at + Duration::from_millis(TRANSACTION_WAIT_MS_MAX)
-    }
-}
-
-/// What the transactions of a node share. Cheap to clone.
+/// The locks and threads that the transactions of a node share. Cheap to clone.
 #[derive(Clone)]
 pub struct Transactions {
-    pub(super) service: Service,
+    service: Service,
     pub(super) locks: Arc<KeyLocks<Job>>,
-    threads: Arc<Semaphore>,
-}
-
-/// A group's locks. Dropped, also by a panic, it starts the groups that waited.
-struct Locks(Transactions, Vec<Key>);
-
-impl Drop for Locks {
-    fn drop(&mut self) {
-        self.0.locks.unlock(&self.1).into_iter().for_each(|group| self.0.start(group));
-    }
+    pub(super) threads: Arc<Threads>,
 }
 
 impl Transactions {
     /// The transactions over this service's store. A node has one, or its transactions conflict with each other.
     #[must_use]
     pub fn new(service: Service) -> Self {
-        Self { service, locks: Arc::default(), threads: Arc::new(Semaphore::new(TRANSACTION_THREADS)) }
+        Self { service, locks: Arc::default(), threads: Arc::default() }
     }
 
-    /// Runs jobs that hold their locks. A task does, so that no client's leaving stops the others.
-    pub(super) fn start(&self, mut jobs: Vec<Job>) {
-        let locks = Locks(self.clone(), jobs.iter().flat_map(Job::keys).cloned().collect());
-        let Ok(runtime) = Handle::try_current() else { return };
-        runtime.spawn(async move {
-            let is_shared = jobs.len() > 1;
-            let result = locks.0.commit(&mut jobs).await;
-            if is_shared && result.as_ref().is_err_and(ServiceError::may_succeed_in_parts) {
-                for job in jobs {
-                    let mut alone = vec![job];
-                    let result = locks.0.commit(&mut alone).await;
-                    finish(alone, &result);
-                }
-                return;
+    /// Runs groups that hold their locks. Each group is a separate task, so a client that disconnects does not stop the other jobs.
+    pub(super) fn start(&self, groups: impl IntoIterator<Item = Vec<Job>>) {
+        for jobs in groups {
+            let group = Group { transactions: self.clone(), keys: jobs.iter().flat_map(Job::keys).cloned().collect() };
+            if let Ok(runtime) = Handle::try_current() {
+                runtime.spawn(group.run(jobs));
             }
-            drop(locks);
-            finish(jobs, &result);
-        });
+        }
+    }
+}
+
+/// The locks of a group. Dropping them, also in a panic, starts the groups that waited.
+struct Group {
+    transactions: Transactions,
+    keys: Vec<Key>,
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        self.transactions.start(self.transactions.locks.unlock(&self.keys));
+    }
+}
+
+impl Group {
+    async fn run(mut self, mut jobs: Vec<Job>) {
+        let is_shared = jobs.len() > 1;
+        let result = self.commit(&mut jobs).await;
+        if is_shared && result.as_ref().is_err_and(|error| error.may_succeed_in_parts() || error.is_too_large_to_read()) {
+            for job in jobs {
+                let mut single = vec![job];
+                let result = self.commit(&mut single).await;
+                finish(single, &result);
+            }
+            return;
+        }
+        drop(self);
+        finish(jobs, &result);
     }
 
-    /// Runs and commits until no conflict is left. Jobs that end by themselves are answered and taken out.
-    async fn commit(&self, jobs: &mut Vec<Job>) -> Result<(), ServiceError> {
-        for conflicts in 1.. {
-            let Some(view) = self.read(jobs).await? else { break };
+    /// Runs and commits until no conflict is left. Jobs that fail or return to the queue are removed from `jobs`.
+    async fn commit(&mut self, jobs: &mut Vec<Job>) -> Result<(), ServiceError> {
+        let (mut conflicts, mut snapshot) = (0, None);
+        while let Some(caller) = jobs.first().map(|job| Arc::clone(&job.transaction.caller)) {
+            let view = match snapshot.take() {
+                Some(view) => view,
+                None => self.read(jobs, Arc::clone(&caller)).await?,
+            };
             let is_shared = jobs.len() > 1;
-            let view = self.run(view, jobs).await?;
-            if is_shared && view.is_full {
-                // The limits are those of one transaction. `start` runs each alone.
+            let Attempt { jobs: ran, postponed, batch, torn, is_full } = self.attempt(view, jobs).await?;
+            *jobs = ran;
+            self.requeue(postponed);
+            if is_shared && is_full {
+                // The limits are those of one transaction, so `run` commits each job separately.
                 return Err(Reason::MemoryFull.into());
             }
-            if !view.is_torn {
-                let Some(batch) = view.into_batch() else { break };
-                if !matches!(self.service.write(&Arc::new(batch)).await?, Written::ConditionFailed(_)) {
-                    break;
-                }
+            let is_read_only = batch.iter().flat_map(WriteBatch::items).all(|item| item.mutation == Mutation::Check);
+            if !is_read_only && !self.lock_undeclared_keys(jobs) {
+                continue;
             }
-            jobs.extract_if(.., |job| job.transaction.retries < conflicts).for_each(|job| job.work.finish(Ok(false)));
+            let changed: HashSet<Key> = match batch {
+                _ if !torn.is_empty() => torn.into_iter().collect(),
+                None => break,
+                Some(batch) if is_read_only && let Some(view) = self.snapshot(jobs, &batch, caller).await? => {
+                    snapshot.insert(view).failed_conditions(&batch).collect()
+                }
+                Some(batch) => self.write(batch).await?,
+            };
+            if changed.is_empty() {
+                break;
+            }
+            for job in &mut *jobs {
+                job.conflicts += u32::from(job.usage.has_read && job.usage.keys.iter().any(|key| changed.contains(key)));
+            }
+            jobs.extract_if(.., |job| job.conflicts > job.transaction.retries).for_each(|job| job.work.finish(Ok(false)));
+            conflicts += 1;
             if conflicts > 2 {
                 // Backoff with jitter: nodes that repeat in step conflict again.
                 tokio::time::sleep(Duration::from_millis((getrandom::u32().unwrap_or_default() % conflicts).into())).await;
@@ -139,58 +118,110 @@ impl Transactions {
         Ok(())
     }
 
-    /// Reads the declared keys. They need no common snapshot, since the commit validates them. `None` without jobs.
-    async fn read(&self, jobs: &mut [Job]) -> Result<Option<View>, ServiceError> {
-        let Some(caller) = jobs.first().map(|job| Arc::clone(&job.transaction.caller)) else { return Ok(None) };
-        let mut needs = HashMap::new();
-        for (key, need) in jobs.iter().flat_map(|job| &job.transaction.keys).filter(|(_, need)| *need != Need::Nothing) {
-            needs.entry(key.clone()).and_modify(|known: &mut Need| *known = (*known).max(*need)).or_insert(*need);
-        }
-        let store = &self.service.store;
-        let reads = stream::iter(needs).map(|(key, need): (Key, Need)| async move {
+    /// Reads the declared keys. They need no common snapshot, since the commit validates them.
+    async fn read(&self, jobs: &mut [Job], caller: Arc<Caller>) -> Result<View, ServiceError> {
+        let service = &self.transactions.service;
+        let reads = stream::iter(needs(jobs)).map(|(key, need): (Key, Need)| async move {
             let projection = if need == Need::Value { Projection::Full } else { Projection::Header };
-            store.read(&key, projection, Consistency::Linearizable).await.map(|entry| (key, entry))
+            service.store.read(&key, projection, Consistency::Linearizable).await.map(|entry| (key, entry))
         });
-        let entries: Vec<_> = reads.buffer_unordered(TRANSACTION_READS_MAX).try_collect().await?;
-        let mut view = View::new(&self.service, caller);
-        entries.into_iter().for_each(|(key, entry)| view.insert(&key, entry));
-        Ok(Some(view))
+        let entries: Result<Vec<_>, _> = reads.buffer_unordered(TRANSACTION_READS_MAX).try_collect().await;
+        match entries {
+            Ok(entries) => {
+                let mut view = View::new(service, caller);
+                entries.into_iter().for_each(|(key, entry)| view.insert(&key, entry));
+                Ok(view)
+            }
+            Err(error) => {
+                let keys: Vec<Key> = needs(jobs).into_iter().filter(|(_, need)| *need == Need::Value).map(|(key, _)| key).collect();
+                Err(service.classify_read_error(error.into(), &keys).await)
+            }
+        }
     }
 
-    async fn run(&self, mut view: View, jobs: &mut Vec<Job>) -> Result<View, ServiceError> {
-        let steps: usize = jobs.iter().map(|job| job.transaction.steps).sum();
-        let is_heavy = steps.saturating_mul(view.bytes_read() + steps * 64) > INLINE_WORK_BYTES_MAX;
-        if !is_heavy && !jobs.iter().any(|job| job.transaction.may_block) {
-            run_in_turn(&mut view, jobs);
-            return Ok(view);
+    /// Reads the keys of a read-only batch from one snapshot, which validates the batch without a write. If the validation fails, the jobs
+    /// run again on this snapshot and cannot conflict a second time. Returns `None` if the store cannot provide such a snapshot.
+    async fn snapshot(&self, jobs: &mut [Job], batch: &WriteBatch, caller: Arc<Caller>) -> Result<Option<View>, ServiceError> {
+        let service = &self.transactions.service;
+        let keys: HashSet<Key> = needs(jobs).into_keys().chain(batch.items().iter().map(|item| item.key.clone())).collect();
+        if keys.len() > READ_KEYS_MAX || !service.store.capabilities().common_snapshot {
+            return Ok(None);
         }
-        let deadline = jobs.iter().map(Job::deadline).max().unwrap_or_else(Instant::now);
-        let _thread = tokio::time::timeout_at(deadline, self.threads.acquire()).await.map_err(|_| Reason::WriteQueueTimeout)?;
+        let keys = Vec::from_iter(keys);
+        match service.store.read_many(&keys, Consistency::Linearizable).await.map_err(ServiceError::from) {
+            Ok(Held { value: entries, share }) => {
+                let mut view = View::new(service, caller);
+                keys.iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
+                view.shares.push(share);
+                view.snapshot_keys = keys.len();
+                Ok(Some(view))
+            }
+            Err(error) if error.is_too_large_to_read() || error.may_succeed_in_parts() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn attempt(&self, mut view: View, jobs: &mut Vec<Job>) -> Result<Attempt, ServiceError> {
+        let pool = if jobs.iter().any(|job| job.transaction.may_block) {
+            &self.transactions.threads.blocking
+        } else if view.is_heavy(jobs.iter().map(|job| job.transaction.steps).sum()) {
+            &self.transactions.threads.heavy_writes
+        } else {
+            return Ok(Attempt::run(view, std::mem::take(jobs)));
+        };
+        let thread = pool.acquire(jobs.iter().map(|job| job.deadline).max().unwrap_or_else(Instant::now)).await?;
         view.runtime = Some(Handle::current());
-        let mut moved = std::mem::take(jobs);
-        let running = tokio::task::spawn_blocking(move || {
-            run_in_turn(&mut view, &mut moved);
-            (view, moved)
-        });
-        let (view, moved) = running.await.map_err(|error| Reason::StoreFailed.caused_by(error))?;
-        *jobs = moved;
-        Ok(view)
+        let jobs = std::mem::take(jobs);
+        thread.run(move || Attempt::run(view, jobs)).await
+    }
+
+    /// Returns the keys whose conditions failed.
+    async fn write(&self, batch: WriteBatch) -> Result<HashSet<Key>, ServiceError> {
+        let batch = Arc::new(batch);
+        let Written::ConditionFailed(failed) = self.transactions.service.write(&batch).await? else { return Ok(HashSet::new()) };
+        let keys: HashSet<Key> = failed.iter().filter_map(|failed| batch.items().get(failed.index)).map(|item| item.key.clone()).collect();
+        if keys.is_empty() { Err(ServiceError::broken_outcome()) } else { Ok(keys) }
+    }
+
+    /// Locks the keys that jobs used without declaring them. A job that committed without those locks could make the job that holds them
+    /// conflict again and again. A job that cannot get a lock returns to the queue, and then the result is `false`.
+    fn lock_undeclared_keys(&mut self, jobs: &mut Vec<Job>) -> bool {
+        if !jobs.iter().any(|job| job.transaction.may_block) {
+            return true;
+        }
+        let mut held: HashSet<Key> = self.keys.iter().cloned().collect();
+        let lacks_lock = |job: &mut Job| {
+            let missing: Vec<Key> = job.usage.keys.iter().filter(|key| !held.contains(*key)).cloned().collect();
+            if missing.is_empty() || self.transactions.locks.try_lock(&missing) {
+                held.extend(missing.iter().cloned());
+                self.keys.extend(missing);
+                return false;
+            }
+            let declared: HashSet<&Key> = job.keys().collect();
+            let undeclared: Vec<_> = job.usage.keys.iter().filter(|key| !declared.contains(key)).cloned().collect();
+            job.transaction.keys.extend(undeclared.into_iter().map(|key| (key, Need::Nothing)));
+            true
+        };
+        let waiting: Vec<Job> = jobs.extract_if(.., lacks_lock).collect();
+        let has_all = waiting.is_empty();
+        self.requeue(waiting);
+        has_all
+    }
+
+    fn requeue(&self, jobs: Vec<Job>) {
+        if !jobs.is_empty() {
+            self.transactions.start(self.transactions.locks.requeue(jobs));
+        }
     }
 }
 
-fn run_in_turn(view: &mut View, jobs: &mut Vec<Job>) {
-    for mut job in std::mem::take(jobs) {
-        if Instant::now() > job.deadline() {
-            job.work.finish(Err(Reason::WriteQueueTimeout.into()));
-            continue;
-        }
-        view.caller = Arc::clone(&job.transaction.caller);
-        let _ = view.atomically(|view| (job.work.run(view) && view.failure.is_none()).then_some(()).ok_or(()));
-        match view.failure.take() {
-            Some(error) => job.work.finish(Err(error)),
-            None => jobs.push(job),
-        }
+/// The declared keys that must be read, each with the greatest need that a job has for it.
+fn needs(jobs: &[Job]) -> HashMap<Key, Need> {
+    let mut needs = HashMap::new();
+    for (key, need) in jobs.iter().flat_map(|job| &job.transaction.keys).filter(|(_, need)| *need != Need::Nothing) {
+        needs.entry(key.clone()).and_modify(|known: &mut Need| *known = (*known).max(*need)).or_insert(*need);
     }
+    needs
 }
 
 fn finish(jobs: Vec<Job>, result: &Result<(), ServiceError>) {

@@ -5,7 +5,7 @@ use std::{
     collections::{HashMap, HashSet, VecDeque},
     sync::{
         Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -15,7 +15,21 @@ use crate::limits::GROUP_KEYS_MAX;
 
 /// What waits for keys.
 pub(super) trait Locker {
+    /// A number from [`KeyLocks::next_id`]. The queue is sorted by it.
+    fn id(&self) -> u64;
     fn keys(&self) -> impl Iterator<Item = &Key>;
+    fn pace(&self) -> Pace;
+}
+
+/// How long a job is expected to run. This decides which jobs it can share a group with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Pace {
+    /// It joins any other fast jobs.
+    Fast,
+    /// It may be slow, so it only joins jobs that have a key in common with it.
+    Unknown,
+    /// It always runs in a group of one.
+    Slow,
 }
 
 /// The keys that transactions hold or wait for. The queue is as long as admission control lets it get.
@@ -23,6 +37,7 @@ pub(super) struct KeyLocks<J> {
     table: Mutex<LockTable<J>>,
     /// Spares plain writes the mutex while no transaction runs.
     is_in_use: AtomicBool,
+    next_id: AtomicU64,
 }
 
 struct LockTable<J> {
@@ -35,11 +50,15 @@ struct LockTable<J> {
 impl<J> Default for KeyLocks<J> {
     fn default() -> Self {
         let table = LockTable { held: HashSet::new(), awaited: HashMap::new(), waiting: VecDeque::new() };
-        Self { table: Mutex::new(table), is_in_use: AtomicBool::new(false) }
+        Self { table: Mutex::new(table), is_in_use: AtomicBool::new(false), next_id: AtomicU64::new(0) }
     }
 }
 
 impl<J: Locker> KeyLocks<J> {
+    pub(super) fn next_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
     /// Locks the keys of a job and gives it back, or queues it.
     pub(super) fn lock(&self, job: J) -> Option<J> {
         let mut table = self.table();
@@ -48,27 +67,59 @@ impl<J: Locker> KeyLocks<J> {
             table.held.extend(job.keys().cloned());
             return Some(job);
         }
-        job.keys().for_each(|key| *table.awaited.entry(key.clone()).or_default() += 1);
-        table.waiting.push_back(job);
+        table.enqueue(job);
         None
+    }
+
+    /// Locks more keys for a running group, unless another job holds or awaits one of them.
+    pub(super) fn try_lock(&self, keys: &[Key]) -> bool {
+        let mut table = self.table();
+        let is_free = !keys.iter().any(|key| table.has(key));
+        if is_free {
+            table.held.extend(keys.iter().cloned());
+            self.is_in_use.store(true, Ordering::Relaxed);
+        }
+        is_free
+    }
+
+    /// Puts jobs back at their original position in the queue. Returns the groups that can start.
+    pub(super) fn requeue(&self, jobs: Vec<J>) -> Vec<Vec<J>> {
+        let mut table = self.table();
+        jobs.into_iter().for_each(|job| table.enqueue(job));
+        self.ready_groups(&mut table)
+    }
+
+    /// Removes a job from the queue, and returns the groups that can start without it. Returns `None` if the job is not waiting.
+    pub(super) fn withdraw(&self, id: u64) -> Option<Vec<Vec<J>>> {
+        let mut table = self.table();
+        let position = table.waiting.binary_search_by_key(&id, Locker::id).ok()?;
+        table.waiting.remove(position)?.keys().for_each(|key| table.stop_awaiting(key));
+        Some(self.ready_groups(&mut table))
     }
 
     /// Unlocks keys, and gives the groups that hold their keys from now on.
     pub(super) fn unlock(&self, keys: &[Key]) -> Vec<Vec<J>> {
         let mut table = self.table();
         keys.iter().for_each(|key| drop(table.held.take(key)));
-        let is_awaited = keys.iter().any(|key| table.awaited.contains_key(key));
-        let groups = std::iter::from_fn(|| is_awaited.then(|| table.next_group()).filter(|group| !group.is_empty())).collect();
+        if keys.iter().any(|key| table.awaited.contains_key(key)) {
+            return self.ready_groups(&mut table);
+        }
         self.is_in_use.store(!table.held.is_empty(), Ordering::Relaxed);
-        groups
+        Vec::new()
     }
 
-    /// Whether a transaction holds or awaits one of these keys. A hint: the commit's conditions decide.
+    /// Whether a transaction holds one of these keys. A hint: the commit's conditions decide.
     pub(super) fn has_any<'a>(&self, mut keys: impl Iterator<Item = &'a Key>) -> bool {
         self.is_in_use.load(Ordering::Relaxed) && {
             let table = self.table();
-            keys.any(|key| table.has(key))
+            keys.any(|key| table.held.contains(key))
         }
+    }
+
+    fn ready_groups(&self, table: &mut LockTable<J>) -> Vec<Vec<J>> {
+        let groups = std::iter::from_fn(|| Some(table.next_group()).filter(|group| !group.is_empty())).collect();
+        self.is_in_use.store(!table.held.is_empty(), Ordering::Relaxed);
+        groups
     }
 
     fn table(&self) -> MutexGuard<'_, LockTable<J>> {
@@ -81,27 +132,41 @@ impl<J: Locker> LockTable<J> {
         self.held.contains(key) || self.awaited.contains_key(key)
     }
 
+    fn enqueue(&mut self, job: J) {
+        job.keys().for_each(|key| *self.awaited.entry(key.clone()).or_default() += 1);
+        self.waiting.insert(self.waiting.partition_point(|earlier| earlier.id() < job.id()), job);
+    }
+
+    fn stop_awaiting(&mut self, key: &Key) {
+        match self.awaited.get_mut(key) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(self.awaited.remove(key)),
+        }
+    }
+
     /// The waiting jobs whose keys are free, in their order. None passes an earlier one that shares a key with it.
     fn next_group(&mut self) -> Vec<J> {
-        let (mut group, mut size, mut blocked) = (Vec::new(), 0, HashSet::new());
+        let (mut group, mut size, mut pace) = (Vec::new(), 0, Pace::Fast);
+        let (mut group_keys, mut blocked) = (HashSet::new(), HashSet::new());
         for job in std::mem::take(&mut self.waiting) {
             let keys = job.keys().count();
-            let fits = group.is_empty() || size + keys <= GROUP_KEYS_MAX;
+            let is_compatible = match pace.max(job.pace()) {
+                Pace::Fast => true,
+                Pace::Unknown => job.keys().any(|key| group_keys.contains(key)),
+                Pace::Slow => false,
+            };
+            let fits = group.is_empty() || (is_compatible && size + keys <= GROUP_KEYS_MAX);
             if fits && !job.keys().any(|key| self.held.contains(key) || blocked.contains(key)) {
-                size += keys;
+                (size, pace) = (size + keys, pace.max(job.pace()));
+                group_keys.extend(job.keys().cloned());
                 group.push(job);
             } else {
                 blocked.extend(job.keys().cloned());
                 self.waiting.push_back(job);
             }
         }
-        for key in group.iter().flat_map(Locker::keys) {
-            self.held.insert(key.clone());
-            match self.awaited.get_mut(key) {
-                Some(count @ 2..) => *count -= 1,
-                _ => drop(self.awaited.remove(key)),
-            }
-        }
+        group.iter().flat_map(Locker::keys).for_each(|key| self.stop_awaiting(key));
+        self.held.extend(group_keys);
         group
     }
 }
@@ -110,9 +175,19 @@ impl<J: Locker> LockTable<J> {
 mod tests {
     use super::*;
 
-    impl Locker for Vec<Key> {
+    struct Job(u64, Vec<Key>, Pace);
+
+    impl Locker for Job {
+        fn id(&self) -> u64 {
+            self.0
+        }
+
         fn keys(&self) -> impl Iterator<Item = &Key> {
-            self.iter()
+            self.1.iter()
+        }
+
+        fn pace(&self) -> Pace {
+            self.2
         }
     }
 
@@ -120,18 +195,49 @@ mod tests {
         names.split(' ').map(|name| Key::new(name).unwrap()).collect()
     }
 
+    /// Locks in which `held` is locked and these jobs wait. The jobs are numbered from 0.
+    fn locks(held: &str, waiting: &[(&str, Pace)]) -> KeyLocks<Job> {
+        let locks = KeyLocks::default();
+        assert!(locks.try_lock(&keys(held)));
+        for (names, pace) in waiting {
+            assert!(locks.lock(Job(locks.next_id(), keys(names), *pace)).is_none(), "{names}");
+        }
+        locks
+    }
+
+    fn ids(groups: &[Vec<Job>]) -> Vec<Vec<u64>> {
+        groups.iter().map(|group| group.iter().map(Locker::id).collect()).collect()
+    }
+
     #[test]
     fn jobs_that_share_a_key_keep_their_order_and_run_as_one_group() {
-        let locks = KeyLocks::default();
-        assert!(locks.lock(keys("a")).is_some() && locks.lock(keys("b")).is_some());
-        for job in ["a", "a", "a b", "a c", "c"] {
-            assert_eq!(locks.lock(keys(job)), None, "{job}");
-        }
-        assert_eq!(locks.unlock(&keys("a")), [[keys("a"), keys("a")]], "the others are behind the one that waits for b");
+        let locks = locks("a b", &["a", "a", "a b", "a c", "c"].map(|names| (names, Pace::Fast)));
+        assert_eq!(ids(&locks.unlock(&keys("a"))), [[0, 1]], "the others are behind the one that waits for b");
         assert!(locks.unlock(&keys("b")).is_empty());
-        assert_eq!(locks.unlock(&keys("a")), [[keys("a b"), keys("a c"), keys("c")]]);
+        assert_eq!(ids(&locks.unlock(&keys("a"))), [[2, 3, 4]]);
         assert!(locks.has_any(keys("c").iter()));
         assert!(locks.unlock(&keys("a b c")).is_empty());
         assert!(!locks.has_any(keys("a b c").iter()));
+    }
+
+    #[test]
+    fn a_job_that_may_be_slow_only_joins_jobs_that_share_a_key_with_it() {
+        let waiting = [("a", Pace::Unknown), ("b", Pace::Fast), ("a", Pace::Fast), ("c", Pace::Slow), ("c", Pace::Fast)];
+        assert_eq!(ids(&locks("a b c", &waiting).unlock(&keys("a b c"))), [vec![0, 2], vec![1], vec![3]]);
+    }
+
+    #[test]
+    fn withdrawing_a_job_starts_the_jobs_that_waited_only_for_it() {
+        let locks = locks("a", &[("a b", Pace::Fast), ("b", Pace::Fast)]);
+        assert!(!locks.try_lock(&keys("b")), "a job is waiting for b");
+        assert_eq!(ids(&locks.withdraw(0).unwrap()), [[1]]);
+        assert!(locks.withdraw(1).is_none(), "the job is running");
+    }
+
+    #[test]
+    fn a_requeued_job_runs_before_later_ones() {
+        let locks = locks("a", &[("a", Pace::Slow), ("a", Pace::Slow)]);
+        assert!(locks.requeue(locks.unlock(&keys("a")).remove(0)).is_empty());
+        assert_eq!(ids(&locks.unlock(&keys("a"))), [[0]]);
     }
 }

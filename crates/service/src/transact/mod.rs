@@ -3,24 +3,37 @@
 //! nothing of evaluation, log or Raft. It knows no protocol.
 
 mod group;
+mod job;
 mod key_locks;
+mod slot;
+mod threads;
 mod view;
 
-use std::{collections::HashSet, sync::Arc};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use kvstore_storage::{Held, Reason};
 use kvstore_types::{
-    Consistency, Item, Key, Mutation, Projection, WriteBatch,
+    Consistency, Item, Key, Mutation, Patch, Projection, Value, WriteBatch,
     limits::{BATCH_ITEMS_MAX, READ_KEYS_MAX},
 };
-use tokio::{sync::oneshot, time::Instant};
-
-use self::group::{Job, Work};
-pub use self::{
-    group::{Need, Transaction, Transactions},
-    view::{Content, View, ViewError},
+use tokio::{
+    runtime::Handle,
+    sync::oneshot,
+    time::{Instant, timeout_at},
 };
-use crate::{Caller, Right, ServiceError, Session};
+
+use self::job::{Job, Work};
+pub use self::{
+    group::Transactions,
+    job::{Need, Transaction},
+    slot::Content,
+    threads::ReadPool,
+    view::{View, ViewError},
+};
+use crate::{BatchAnswer, Caller, Channel, Right, ServiceError, Session, limits::TRANSACTION_WAIT_MS_MAX, messages};
+
+/// How often an overdue transaction checks whether it has returned to the lock queue, where it can be withdrawn.
+const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Session<'_> {
     /// Runs a closure as a transaction, again after each conflict, and answers once its writes are durable. Where the closure fails,
@@ -42,16 +55,59 @@ impl Session<'_> {
         let mut transaction = transaction;
         // A caller must not lock, or have read, the keys of others.
         transaction.keys.retain(|(key, _)| self.caller.may_read(key) || self.caller.check_key(Right::Write, key).is_ok());
-        let (reply, answer) = oneshot::channel();
-        let job = Job { transaction, work: Box::new(Closure { closure, result: None, reply }), queued_at: Instant::now() };
-        if let Some(job) = transactions.locks.lock(job) {
-            transactions.start(vec![job]);
+        let (reply, mut response) = oneshot::channel();
+        let job = Job::new(transactions.locks.next_id(), transaction, Box::new(Closure { closure, result: None, reply }));
+        let (id, mut deadline) = (job.id, job.deadline);
+        transactions.start(transactions.locks.lock(job).map(|job| vec![job]));
+        loop {
+            if let Ok(result) = timeout_at(deadline, &mut response).await {
+                return Ok(result.unwrap_or_else(|_| Err(Reason::StoreFailed.outcome_unknown("the transaction was interrupted").into()))?);
+            }
+            if let Some(groups) = transactions.locks.withdraw(id) {
+                transactions.start(groups);
+                return Err(ServiceError::from(Reason::WriteQueueTimeout).into());
+            }
+            deadline = Instant::now() + OVERDUE_CHECK_INTERVAL;
         }
-        Ok(answer.await.unwrap_or_else(|_| Err(Reason::StoreFailed.outcome_unknown("the transaction broke off").into()))?)
+    }
+
+    /// Runs a read on a thread, where it can also list keys.
+    ///
+    /// # Errors
+    /// No thread became free in time.
+    pub async fn read_on_thread<T: Send + 'static>(
+        &self,
+        transactions: &Transactions,
+        pool: ReadPool,
+        mut view: View,
+        read: impl FnOnce(View) -> T + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        let pool = match pool {
+            ReadPool::Heavy => &transactions.threads.heavy_reads,
+            ReadPool::Listing => &transactions.threads.listings,
+        };
+        let thread = pool.acquire(Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX)).await?;
+        view.runtime = Some(Handle::current());
+        thread.run(move || read(view)).await
+    }
+
+    /// Applies a patch in place of a transaction that keeps conflicting. The store computes a patch where it orders writes, so a patch
+    /// cannot conflict. Like a transaction, it publishes no message.
+    ///
+    /// # Errors
+    /// A permission is missing, or the store failed.
+    pub async fn patch_key(&self, key: Key, patch: Patch) -> Result<BatchAnswer, ServiceError> {
+        let mutation = Mutation::Put { value: Value::default(), ttl: messages::ttl() };
+        let marker = messages::silence_marker_for(&key).filter(|_| self.keeps_changes()).map(|key| Item { key, mutation, condition: None });
+        let item = Item { key, mutation: Mutation::Patch(patch), condition: None };
+        self.check_item(0, &item)?;
+        let batch = WriteBatch::last_of_each([item].into_iter().chain(marker).collect());
+        self.write_checked(batch.map_err(|_| ServiceError::broken_outcome())?).await
     }
 
     /// Commits puts that depend on nothing as one batch, in which the last value of each key counts. `false`, and nothing is done, where
-    /// they need a transaction: to wait for a lock, without which they could starve its holder, or to be refused one by one.
+    /// they need a transaction: to wait for a lock, without which they could starve its holder, to be refused one by one, or to
+    /// store a key under `pubsub:` without publishing it.
     ///
     /// # Errors
     /// The store failed.
@@ -59,6 +115,7 @@ impl Session<'_> {
         let is_permitted = |item: &Item| {
             matches!(&item.mutation, Mutation::Put { value, .. } if self.check_value(value.len(), None).is_ok())
                 && item.condition.is_none()
+                && Channel::of_key(&item.key).is_none()
                 && self.caller.check_key(Right::Write, &item.key).is_ok()
         };
         if !items.iter().all(is_permitted) || transactions.locks.has_any(items.iter().map(|item| &item.key)) {
@@ -99,7 +156,13 @@ impl Session<'_> {
     ) -> Result<View, ServiceError> {
         let ((keys, projection), mut view) = (self.readable(keys), View::new(self, Arc::clone(caller)));
         for key in &keys {
-            view.insert(key, self.store.read(key, projection, consistency).await?);
+            match self.store.read(key, projection, consistency).await {
+                Ok(entry) => view.insert(key, entry),
+                Err(error) => {
+                    drop(view);
+                    return Err(self.classify_read_error(error.into(), &keys).await);
+                }
+            }
         }
         Ok(view)
     }

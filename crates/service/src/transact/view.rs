@@ -1,29 +1,23 @@
 //! `View`: a transaction's read set and write set, in memory. It checks the caller's rights at each access, and turns into the batch that
 //! commits it. It knows no protocol, and not which other transactions there are.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use kvstore_storage::{Budget, Held, Reason, Reservation, Store};
+use kvstore_storage::{Budget, Held, Reason, Reservation, Store, StoreError};
 use kvstore_types::{
-    Condition, Consistency, Entry, Item, Key, MediaType, Mutation, Page, Projection, RangeQuery, Revision, Timestamp, Ttl, Value,
-    WriteBatch,
+    Consistency, Entry, Item, Key, Mutation, Page, Projection, RangeQuery, Revision, Timestamp, Ttl, WriteBatch,
     limits::{BATCH_ITEMS_MAX, INLINE_VALUE_BYTES_MAX},
 };
 use tokio::runtime::Handle;
 
-use crate::{Caller, Right, Service, ServiceError};
-
-/// A value with its expiry, as a transaction sees it.
-#[derive(Debug, Clone, Default)]
-pub struct Content {
-    /// The value.
-    pub bytes: Bytes,
-    /// Its type. Bytes that are called JSON and are none are stored without one.
-    pub media_type: Option<MediaType>,
-    /// When it expires.
-    pub ttl: Option<Ttl>,
-}
+use super::slot::{Change, Content, Dependence, Slot};
+use crate::{
+    Caller, Channel, Right, Service, ServiceError,
+    limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX},
+    messages,
+    read_range::read_page,
+};
 
 /// An access to a view was refused.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -39,23 +33,12 @@ pub enum ViewError {
     Service(#[from] ServiceError),
 }
 
-/// What a result depends on, of the stored entry: the condition of the commit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Dependence {
-    Nothing,
-    Presence,
-    Revision,
-}
-
-/// A pending write: the new content, or `None` for a delete.
-type Change = Option<Content>;
-
-struct Slot {
-    key: Key,
-    /// What the store has, once that is read.
-    stored: Option<Option<Entry>>,
-    dependence: Dependence,
-    change: Option<Change>,
+/// The keys that one job has used, not counting messages.
+#[derive(Default)]
+pub(super) struct Usage {
+    pub(super) keys: Vec<Key>,
+    /// A job that only overwrites keys cannot conflict.
+    pub(super) has_read: bool,
 }
 
 /// The entries that a transaction works on.
@@ -68,14 +51,20 @@ pub struct View {
     written_bytes_max: usize,
     /// An access was refused for the limit of keys or bytes.
     pub(super) is_full: bool,
-    pub(super) caller: Arc<Caller>,
+    caller: Arc<Caller>,
     pub(super) now: Timestamp,
     /// On a thread that may block: keys that were not declared are read at their first use.
     pub(super) runtime: Option<Handle>,
     /// A read failed, so the transaction under way must not commit.
     pub(super) failure: Option<ServiceError>,
-    /// An entry changed between the reads of its header and its value.
-    pub(super) is_torn: bool,
+    /// Entries that changed between the reads of their header and their value.
+    pub(super) torn: Vec<Key>,
+    /// How many of the first slots were read from one snapshot.
+    pub(super) snapshot_keys: usize,
+    /// The number of the running job, the keys that it has used, and the time that its group allows it.
+    job: usize,
+    pub(super) usage: Usage,
+    time_limit: Option<Instant>,
     pub(super) shares: Vec<Reservation>,
     /// In the order of their first use, which is that of the batch and of the change feed.
     slots: Vec<Slot>,
@@ -97,7 +86,11 @@ impl View {
             now: service.store_time(),
             runtime: None,
             failure: None,
-            is_torn: false,
+            torn: Vec::new(),
+            snapshot_keys: 0,
+            job: 0,
+            usage: Usage::default(),
+            time_limit: None,
             shares: Vec::new(),
             slots: Vec::new(),
             places: HashMap::new(),
@@ -117,10 +110,17 @@ impl View {
         &self.caller
     }
 
-    /// The number of keys in use. It only grows.
+    /// When the transaction must fail because it delays the others in its group. It is then run again in a group of one.
     #[must_use]
-    pub const fn keys_used(&self) -> usize {
-        self.slots.len()
+    pub const fn time_limit(&self) -> Option<Instant> {
+        self.time_limit
+    }
+
+    /// Whether this many operations on the values that were read could occupy an async worker for too long.
+    #[must_use]
+    pub fn is_heavy(&self, steps: usize) -> bool {
+        let bytes = self.bytes_read();
+        bytes > INLINE_READ_BYTES_MAX || steps.saturating_mul(bytes.saturating_add(steps.saturating_mul(64))) > INLINE_WORK_BYTES_MAX
     }
 
     /// Reads a key. With [`Projection::Header`] the bytes may be left out.
@@ -130,6 +130,16 @@ impl View {
     pub fn get(&mut self, key: &Key, projection: Projection) -> Result<Option<Content>, ViewError> {
         self.caller.check_key(Right::Read, key)?;
         self.content(key, projection, Dependence::Revision)
+    }
+
+    /// The length of a key's value, without reading the value.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn value_len(&mut self, key: &Key) -> Result<Option<u64>, ViewError> {
+        let Some(content) = self.get(key, Projection::Header)? else { return Ok(None) };
+        let (_, slot) = self.slot(key)?;
+        Ok(Some(slot.entry().filter(|_| slot.change.is_none()).map_or(content.bytes.len() as u64, |entry| entry.header.value_len)))
     }
 
     /// Whether a key is there, for a caller with this right: conditional writes show as much without the right to read.
@@ -157,23 +167,29 @@ impl View {
     pub fn is_unchanged(&mut self, key: &Key, revision: Option<Revision>) -> Result<bool, ViewError> {
         self.get(key, Projection::Header)?;
         let (_, slot) = self.slot(key)?;
-        Ok(slot.change.is_none() && slot.stored.iter().flatten().map(|entry| entry.header.revision).next() == revision)
+        Ok(slot.change.is_none() && slot.entry().map(|entry| entry.header.revision) == revision)
     }
 
     /// Stores a value.
     ///
     /// # Errors
     /// See [`ViewError`].
-    pub fn put(&mut self, key: &Key, mut content: Content) -> Result<(), ViewError> {
+    pub fn put(&mut self, key: &Key, content: Content) -> Result<(), ViewError> {
         self.caller.check_key(Right::Write, key)?;
-        let (bytes, limit) = (content.bytes.len(), self.value_bytes_max);
-        if bytes > limit {
-            return Err(ServiceError::ValueTooLarge { bytes, limit, item: None }.into());
-        }
-        if bytes > INLINE_VALUE_BYTES_MAX {
-            content.bytes = self.reserve(bytes)?.hold(content.bytes);
-        }
-        self.change(key, Some(content))
+        let bytes = self.admit(content.bytes)?;
+        self.store_key(key, Content { bytes, ..content })
+    }
+
+    /// Publishes a message when the transaction commits.
+    ///
+    /// # Errors
+    /// See [`ViewError`].
+    pub fn publish(&mut self, channel: &Channel, payload: Bytes) -> Result<(), ViewError> {
+        self.caller.check_key(Right::Write, channel.permission_key())?;
+        let key = channel.message_key(self.slots.len()).filter(|_| self.slots.len() < BATCH_ITEMS_MAX);
+        self.is_full |= key.is_none();
+        let content = Content { bytes: self.admit(payload)?, media_type: None, ttl: messages::ttl() };
+        self.change(&key.ok_or(ViewError::TooManyKeys)?, Some(content))
     }
 
     /// Changes the expiry of a key, if it is there.
@@ -183,7 +199,7 @@ impl View {
     pub fn set_ttl(&mut self, key: &Key, ttl: Option<Ttl>) -> Result<(), ViewError> {
         self.caller.check_key(Right::Write, key)?;
         match self.content(key, Projection::Full, Dependence::Revision)? {
-            Some(content) => self.change(key, Some(Content { ttl, ..content })),
+            Some(content) => self.store_key(key, Content { ttl, ..content }),
             None => Ok(()),
         }
     }
@@ -200,9 +216,14 @@ impl View {
     /// Reserves memory for what a transaction builds.
     ///
     /// # Errors
-    /// The budget is used up.
-    pub fn reserve(&self, bytes: usize) -> Result<Reservation, ServiceError> {
-        self.budget.reserve(bytes as u64).ok_or_else(|| Reason::MemoryFull.into())
+    /// The budget is used up. The error is permanent if this transaction needs most of the budget, because a retry would fail too.
+    pub fn reserve(&mut self, bytes: usize) -> Result<Reservation, ServiceError> {
+        self.budget.reserve(bytes as u64).ok_or_else(|| {
+            self.is_full = true;
+            let limit = self.budget.limit() / 4 * 3;
+            let is_too_large = (self.bytes_read() + self.written_bytes + bytes) as u64 > limit;
+            if is_too_large { StoreError::TooLarge { limit }.into() } else { Reason::MemoryFull.into() }
+        })
     }
 
     /// Runs a step under a savepoint: where it fails, its writes are undone. What it read still counts for the commit.
@@ -233,11 +254,12 @@ impl View {
     pub fn list(&mut self, query: &RangeQuery, mut show: impl FnMut(&Key, &Content)) -> Result<Option<Key>, ViewError> {
         self.caller.check_range(Right::Read, &query.range)?;
         let store = Arc::clone(&self.store);
-        let Held { value: Page { entries, next, .. }, share: _share } = self.wait(store.read_range(query, Consistency::Linearizable))?;
+        let Held { value: Page { entries, next, .. }, share: _share } = self.wait(read_page(&*store, query, Consistency::Linearizable))?;
         let is_changed = |key| self.places.get(key).and_then(|place| self.slots.get(*place)).is_some_and(|slot| slot.change.is_some());
-        entries.iter().filter(|entry| !is_changed(&entry.key)).for_each(|entry| show(&entry.key, &content_of(entry)));
+        entries.iter().filter(|entry| !is_changed(&entry.key)).for_each(|entry| show(&entry.key, &Content::of(entry)));
         let is_on_page = |key: &Key| {
             query.range.contains(key)
+                && !messages::is_reserved(key.as_str())
                 && query.after.as_ref().is_none_or(|after| key > after)
                 && next.as_ref().is_none_or(|last| key <= last)
         };
@@ -251,29 +273,66 @@ impl View {
     pub(super) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
         self.now = entry.iter().fold(self.now, |now, entry| now.max(entry.header.updated_at));
         self.places.insert(key.clone(), self.slots.len());
-        self.slots.push(Slot { key: key.clone(), stored: Some(entry), dependence: Dependence::Nothing, change: None });
+        self.slots.push(Slot::new(key.clone(), Some(entry)));
+    }
+
+    pub(super) fn begin_job(&mut self, caller: Arc<Caller>, time_limit: Option<Instant>) {
+        (self.job, self.caller, self.time_limit) = (self.job + 1, caller, time_limit);
+    }
+
+    /// The keys of a batch whose conditions do not hold for the entries in this view.
+    pub(super) fn failed_conditions(&self, batch: &WriteBatch) -> impl Iterator<Item = Key> {
+        let fails = |item: &&Item| {
+            let entry = self.places.get(&item.key).and_then(|index| self.slots.get(*index)?.entry());
+            item.condition.is_some_and(|condition| !condition.holds(entry.map(|entry| &entry.header)))
+        };
+        batch.items().iter().filter(fails).map(|item| item.key.clone())
+    }
+
+    /// The batch that commits the writes, on the condition that what was read still holds. Returns `None` if there is nothing to commit or
+    /// validate, because reads of a single key or from a single snapshot are already linearizable.
+    pub(super) fn into_batch(self) -> Option<WriteBatch> {
+        let is_snapshot = self.slots.len() == self.snapshot_keys;
+        let items: Vec<Item> = self.slots.into_iter().filter_map(Slot::into_item).collect();
+        let needs_nothing = (is_snapshot || items.len() == 1) && items.iter().all(|item| item.mutation == Mutation::Check);
+        if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() }
     }
 
     /// Bytes of the values that were read.
-    pub(super) fn bytes_read(&self) -> usize {
-        self.slots.iter().filter_map(|slot| slot.stored.as_ref()?.as_ref()?.value.as_ref()).map(Bytes::len).sum()
-    }
-
-    /// The batch that commits the writes, on the condition that what was read still holds. `None` where there is nothing to commit or
-    /// validate: the read of a single key is linearizable by itself.
-    pub(super) fn into_batch(self) -> Option<WriteBatch> {
-        let items: Vec<Item> = self.slots.into_iter().filter_map(Slot::into_item).collect();
-        if matches!(&*items, [Item { mutation: Mutation::Check, .. }]) { None } else { WriteBatch::last_of_each(items).ok() }
+    fn bytes_read(&self) -> usize {
+        self.slots.iter().filter_map(|slot| slot.entry()?.value.as_ref()).map(Bytes::len).sum()
     }
 
     fn slot(&mut self, key: &Key) -> Result<(usize, &mut Slot), ViewError> {
         let place = self.places.get(key).copied().unwrap_or(self.slots.len());
         if place == self.slots.len() && place < BATCH_ITEMS_MAX {
             self.places.insert(key.clone(), place);
-            self.slots.push(Slot { key: key.clone(), stored: None, dependence: Dependence::Nothing, change: None });
+            self.slots.push(Slot::new(key.clone(), None));
         }
         self.is_full |= place == self.slots.len();
-        self.slots.get_mut(place).map(|slot| (place, slot)).ok_or(ViewError::TooManyKeys)
+        let slot = self.slots.get_mut(place).ok_or(ViewError::TooManyKeys)?;
+        if std::mem::replace(&mut slot.last_job, self.job) != self.job && !messages::is_reserved(key.as_str()) {
+            self.usage.keys.push(key.clone());
+        }
+        Ok((place, slot))
+    }
+
+    /// Writes an ordinary key, and makes sure that the write publishes no message.
+    fn store_key(&mut self, key: &Key, content: Content) -> Result<(), ViewError> {
+        let has_feed = || !matches!(self.store.changes_end(), Err(StoreError::NotSupported(_)));
+        if let Some(marker) = messages::silence_marker_for(key).filter(|_| has_feed()) {
+            self.change(&marker, Some(Content { ttl: messages::ttl(), ..Content::default() }))?;
+        }
+        self.change(key, Some(content))
+    }
+
+    /// Checks the size of a new value and reserves memory for it.
+    fn admit(&mut self, value: Bytes) -> Result<Bytes, ServiceError> {
+        let (bytes, limit) = (value.len(), self.value_bytes_max);
+        if bytes > limit {
+            return Err(ServiceError::ValueTooLarge { bytes, limit, item: None });
+        }
+        Ok(if bytes > INLINE_VALUE_BYTES_MAX { self.reserve(bytes)?.hold(value) } else { value })
     }
 
     fn change(&mut self, key: &Key, change: Change) -> Result<(), ViewError> {
@@ -293,6 +352,7 @@ impl View {
     }
 
     fn content(&mut self, key: &Key, projection: Projection, dependence: Dependence) -> Result<Option<Content>, ViewError> {
+        self.usage.has_read = true;
         let (_, slot) = self.slot(key)?;
         if let Some(change) = &slot.change {
             return Ok(change.clone());
@@ -303,54 +363,23 @@ impl View {
             let before = slot.stored.as_ref().map(revision);
             let store = Arc::clone(&self.store);
             let entry = self.wait(store.read(key, projection, Consistency::Linearizable))?;
-            self.is_torn |= before.is_some_and(|before| before != revision(&entry));
+            self.torn.extend(before.filter(|before| *before != revision(&entry)).map(|_| key.clone()));
             self.slot(key)?.1.stored = Some(entry);
         }
         let (_, slot) = self.slot(key)?;
         slot.dependence = slot.dependence.max(dependence);
-        Ok(slot.stored.iter().flatten().map(content_of).next())
+        Ok(slot.entry().map(Content::of))
     }
 
-    fn wait<T>(&mut self, read: impl Future<Output = Result<T, kvstore_storage::StoreError>>) -> Result<T, ServiceError> {
+    fn wait<T>(&mut self, read: impl Future<Output = Result<T, StoreError>>) -> Result<T, ServiceError> {
         let result = match &self.runtime {
             Some(runtime) => runtime.block_on(read),
-            None => Err(kvstore_storage::StoreError::NotSupported("a key that was not declared, in a transaction that may not block")),
+            None => Err(StoreError::NotSupported("a key that was not declared, in a transaction that may not block")),
         };
         result.map_err(|error| self.failure.insert(error.into()).clone())
     }
 }
 
-impl Slot {
-    fn into_item(self) -> Option<Item> {
-        let header = self.stored.flatten().map(|entry| entry.header);
-        let condition = match (self.dependence, header) {
-            (Dependence::Nothing, _) => None,
-            (_, None) => Some(Condition::Absent),
-            (Dependence::Presence, Some(_)) => Some(Condition::Present),
-            (Dependence::Revision, Some(header)) => Some(Condition::Revision(header.revision)),
-        };
-        let mutation = match self.change {
-            None => condition.map(|_| Mutation::Check)?,
-            Some(None) => Mutation::Delete,
-            Some(Some(Content { bytes, media_type, ttl })) => {
-                let value = Value::new(bytes.clone(), media_type).unwrap_or_else(|_| bytes.into());
-                let kept = header.filter(|_| self.dependence == Dependence::Revision).and_then(|header| header.expires_at);
-                // An update needs no deadline, which a leader of an earlier version does not read.
-                if ttl.is_some() && ttl == kept.map(Ttl::until) { Mutation::Update { value } } else { Mutation::Put { value, ttl } }
-            }
-        };
-        Some(Item { key: self.key, mutation, condition })
-    }
-}
-
 fn bytes_of(change: Option<&Change>) -> usize {
     change.and_then(Option::as_ref).map_or(0, |content| content.bytes.len())
-}
-
-fn content_of(entry: &Entry) -> Content {
-    Content {
-        bytes: entry.value.clone().unwrap_or_default(),
-        media_type: entry.media_type.clone(),
-        ttl: entry.header.expires_at.map(Ttl::until),
-    }
 }

@@ -6,7 +6,7 @@ use kvstore_testkit::Authority;
 use tempfile::TempDir;
 
 use super::wire::{LISTEN, Wire, begins, port, words};
-use crate::running::{Server, expect_exit, kvstore, run};
+use crate::running::{Server, expect_exit, kvstore, run, text};
 
 fn guarded(dir: &TempDir) -> Server {
     Server::start_with(
@@ -127,4 +127,45 @@ fn redis_cli_speaks_tls_with_the_server() {
     cli.args(["-h", "127.0.0.1", "-p", &port(&server).to_string(), "--tls", "--cacert"]).arg(authority.file());
     assert_eq!(expect_exit(&run(cli, b"SETRANGE k 300000 x\nGET k\nSTRLEN k\n"), 0).replace('\0', ""), "300001\nx\n300001\n");
     begins(&Wire::to(&server).ask("PING"), "-ERR this port speaks TLS");
+}
+
+#[test]
+fn listings_end_for_a_prefix_inside_another_database() {
+    let dir = TempDir::new().expect("a directory");
+    let server = guarded(&dir);
+    let mut app = signed_in(&server, &token(&server, "create app --rights read,write --prefix db1:app:"));
+    app.ask("SELECT 1");
+    app.fill((0..10_002).map(|number| format!("app:{number}")));
+    assert_eq!(signed_in(&server, "first-secret").ask("KEYS db1:app:*; SCAN 0 MATCH db1:app:*"), "[]; [0 []]");
+    assert_eq!(app.ask("INFO keyspace"), "# Keyspace\r\ndb1:keys=10002,expires=0,avg_ttl=0\r\n");
+    assert_eq!(app.ask("FLUSHALL; DBSIZE"), "+OK; :0");
+}
+
+#[test]
+fn the_number_of_a_message_grants_no_access_to_its_channel() {
+    let dir = TempDir::new().expect("a directory");
+    let server = guarded(&dir);
+    let secret = token(&server, "create one --rights read,write --prefix pubsub:user:1");
+    let (mut admin, mut publisher, mut subscriber) =
+        (signed_in(&server, "first-secret"), signed_in(&server, &secret), signed_in(&server, &secret));
+    let replies = publisher.ask("PUBLISH user:1 allowed; PUBLISH user forged");
+    begins(&replies, ":0; -NOPERM");
+    let mut put = kvstore(&["put", "pubsub:user:1", "forged"]);
+    put.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", &secret);
+    let error = text(&run(put, b"").stderr);
+    assert!(error.contains(r#"write is missing for "pubsub:user:""#), "{error}");
+    subscriber.ask("PSUBSCRIBE *");
+    assert_eq!(admin.ask("PUBLISH other first; PUBLISH user secret; PUBLISH user:1 own"), ":0; :0; :1");
+    assert_eq!(subscriber.next(), "[pmessage * user:1 own]");
+}
+
+#[test]
+fn only_a_token_for_all_keys_flushes_the_scripts() {
+    let dir = TempDir::new().expect("a directory");
+    let server = guarded(&dir);
+    for (number, (permissions, reply)) in
+        [("read", "-NOPERM"), ("read,write --prefix app:", "-NOPERM"), ("write", "+OK"), ("admin", "+OK")].into_iter().enumerate()
+    {
+        begins(&signed_in(&server, &token(&server, &format!("create t{number} --rights {permissions}"))).ask("SCRIPT FLUSH"), reply);
+    }
 }

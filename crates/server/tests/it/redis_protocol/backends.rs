@@ -2,10 +2,11 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::atomic::{AtomicBool, Ordering},
     thread,
 };
 
-use kvstore_testkit::Postgres;
+use kvstore_testkit::{Postgres, PostgresOptions};
 
 use super::{
     differential::compare,
@@ -61,6 +62,45 @@ fn without_election(servers: &[Server], part: impl Fn()) {
     }
 }
 
+/// Each node runs the usual rate limiter, in a pipeline with a write to a key that no other client uses. Other clients keep incrementing
+/// the same counter until all limiters have finished.
+fn pipelined_commands_do_not_conflict(servers: &[Server]) {
+    const ROUNDS: usize = 10;
+    let limiter = |(number, mut wire): (usize, Wire)| {
+        for _ in 0..ROUNDS {
+            let replies = wire.ask(&format!("SET own:{number} 1; INCR hits; EXPIRE hits 600"));
+            assert!(replies.starts_with("+OK; :") && replies.ends_with("; :1"), "{replies}");
+        }
+    };
+    let is_running = AtomicBool::new(true);
+    let competitor = |mut wire: Wire| {
+        (0..).take_while(|_| is_running.load(Ordering::Relaxed)).inspect(|_: &usize| begins(&wire.ask("INCR hits"), ":")).count()
+    };
+    let increments: usize = thread::scope(|scope| {
+        let competitors: Vec<_> = servers.iter().cycle().take(12).map(Wire::to).map(|wire| scope.spawn(|| competitor(wire))).collect();
+        let limiters: Vec<_> = servers.iter().map(Wire::to).enumerate().map(|client| scope.spawn(move || limiter(client))).collect();
+        let failures = limiters.into_iter().filter_map(|limiter| limiter.join().err()).count();
+        is_running.store(false, Ordering::Relaxed);
+        assert_eq!(failures, 0);
+        competitors.into_iter().map(|competitor| competitor.join().expect("a client")).sum()
+    });
+    servers.iter().for_each(|server| assert_eq!(Wire::to(server).ask("GET hits"), (increments + servers.len() * ROUNDS).to_string()));
+}
+
+/// Two keys always have the sum 0. One node changes both, while the other nodes read them in transactions.
+fn read_only_transactions_see_one_snapshot(servers: &[Server]) {
+    let (mut writer, readers) = (Wire::to(servers.first().expect("a node")), servers.iter().skip(1));
+    assert_eq!(writer.ask("MSET plus 0 minus 0"), "+OK");
+    let sum = "EVAL_RO return(redis.call('GET','plus')+redis.call('GET','minus'))";
+    thread::scope(|scope| {
+        let writing = scope.spawn(|| (1..100).for_each(|number| drop(writer.ask(&format!("MSET plus {number} minus -{number}")))));
+        let mut readers: Vec<Wire> = readers.map(Wire::to).collect();
+        while !writing.is_finished() {
+            readers.iter_mut().for_each(|reader| assert_eq!(reader.ask(&format!("{sum} 2 plus minus; {sum} 0")), ":0; :0"));
+        }
+    });
+}
+
 fn messages_reach_all_nodes(servers: &[Server]) {
     eventually("no subscriber is left", || servers.iter().all(|server| Wire::to(server).ask("PUBSUB NUMSUB news") == "[news :0]"));
     let mut subscribers: Vec<Wire> = servers.iter().map(Wire::to).collect();
@@ -88,16 +128,39 @@ fn any_node_of_a_cluster_serves_and_says_when_there_is_no_leader() {
 }
 
 #[test]
+fn pipelined_writes_and_read_only_transactions_do_not_fail_under_contention_in_a_cluster() {
+    let nodes = Nodes::new(3);
+    let servers: Vec<Server> = (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
+    without_election(&servers, || pipelined_commands_do_not_conflict(&servers));
+    without_election(&servers, || read_only_transactions_see_one_snapshot(&servers));
+}
+
+fn serve_postgres(url: &str) -> Server {
+    Server::start_command(kvstore(&[&["serve", "--storage", "postgres", "--listen", ":0", "--database-url", url], &LISTEN[..]].concat()))
+}
+
+#[test]
+fn a_read_only_database_serves_transactions_that_only_read() {
+    let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
+    let server = serve_postgres(&postgres.url("postgres"));
+    let mut wire = Wire::to(&server);
+    assert_eq!(wire.ask("MSET a 1 b 2"), "+OK");
+    postgres.sql("postgres", "ALTER SYSTEM SET default_transaction_read_only = on").expect("a setting");
+    postgres.sql("postgres", "SELECT pg_reload_conf()").expect("a result");
+    server.wait_for("the database is read-only");
+    begins(&wire.ask("SET a 3"), "-READONLY");
+    assert_eq!(wire.ask("MULTI; GET a; GET b; EXEC"), "+OK; +QUEUED; +QUEUED; [1 2]");
+    assert_eq!(wire.ask("EVAL_RO return(redis.call('MGET','a','b','c')) 1 a"), "[1 2 nil]");
+}
+
+#[test]
 fn nodes_over_postgresql_serve_all_but_messages() {
     let postgres = Postgres::shared().expect("a cluster");
     let url = postgres.database().expect("a database");
-    let serve = || {
-        Server::start_command(kvstore(
-            &[&["serve", "--storage", "postgres", "--listen", ":0", "--database-url", &url], &LISTEN[..]].concat(),
-        ))
-    };
-    let servers = [serve(), serve()];
+    let servers = [serve_postgres(&url), serve_postgres(&url)];
     nodes_share_keys(&servers);
+    pipelined_commands_do_not_conflict(&servers);
+    read_only_transactions_see_one_snapshot(&servers);
     let [first, _] = &servers;
     begins(&Wire::to(first).ask("PUBLISH news x"), "-ERR PUBLISH needs the embedded store");
     assert_eq!(Wire::to(first).pipeline(&[words("SUBSCRIBE news")]).expect("a reply").remove(0).to_string(), "[subscribe news :1]");

@@ -1,6 +1,8 @@
 //! Publish and subscribe on one node.
 
-use super::wire::{Wire, start, words};
+use std::thread;
+
+use super::wire::{Wire, encode, start, words};
 
 #[test]
 fn subscribers_get_what_is_published_after_they_came_in_its_order() {
@@ -33,4 +35,51 @@ fn a_subscriber_that_does_not_read_is_disconnected_and_others_get_everything() {
         assert_eq!(reading.next().len(), message.len() + "[message c ]".len());
     }
     assert!(stalled.rest().len() < 40 << 20);
+}
+
+#[test]
+fn an_acknowledged_message_arrives_before_the_reply_to_ping_or_unsubscribe() {
+    let (server, _dir) = start(&[]);
+    let (mut publisher, mut subscriber) = (Wire::to(&server), Wire::to(&server));
+    for round in 0..200 {
+        assert_eq!(subscriber.ask("SUBSCRIBE c"), "[subscribe c :1]");
+        for (command, reply) in [("PING", "[pong ]"), ("UNSUBSCRIBE", "[unsubscribe c :0]")] {
+            assert_eq!(publisher.ask(&format!("PUBLISH c {round}")), ":1");
+            assert_eq!(subscriber.ask(command), format!("[message c {round}]"));
+            assert_eq!(subscriber.next(), reply);
+        }
+    }
+}
+
+/// `PUBLISH` counts the subscribers before its message is committed, so an `UNSUBSCRIBE` can arrive in between.
+#[test]
+fn a_subscriber_receives_every_message_that_counted_it() {
+    let (server, _dir) = start(&[]);
+    let (mut publisher, mut subscriber) = (Wire::to(&server), Wire::to(&server));
+    let mut received = Vec::new();
+    let counted: Vec<_> = thread::scope(|scope| {
+        let publishing = scope.spawn(|| (0..1_000).filter(|number| publisher.ask(&format!("PUBLISH c {number}")) == ":1").collect());
+        while !publishing.is_finished() {
+            assert_eq!(subscriber.ask("SUBSCRIBE c"), "[subscribe c :1]", "a message arrived after the confirmation");
+            subscriber.send(b"UNSUBSCRIBE c\r\n").expect("sent");
+            received.extend(std::iter::repeat_with(|| subscriber.next()).take_while(|reply| reply != "[unsubscribe c :0]"));
+        }
+        publishing.join().expect("the publisher")
+    });
+    let lost: Vec<_> = counted.iter().filter(|number| !received.contains(&format!("[message c {number}]"))).collect();
+    assert!(!counted.is_empty() && lost.is_empty(), "{} of {} messages were lost", lost.len(), counted.len());
+}
+
+#[test]
+fn a_large_batch_of_messages_reaches_a_subscriber_that_reads() {
+    let (server, _dir) = start(&[]);
+    let (mut publisher, mut subscriber) = (Wire::to(&server), Wire::to(&server));
+    subscriber.ask("SUBSCRIBE c");
+    let payload = "m".repeat(100_000);
+    publisher
+        .send(&encode(&[vec![words("MULTI")], vec![words(&format!("PUBLISH c {payload}")); 200], vec![words("EXEC")]].concat()))
+        .expect("sent");
+    for _ in 0..200 {
+        assert!(subscriber.next() == format!("[message c {payload}]"));
+    }
 }

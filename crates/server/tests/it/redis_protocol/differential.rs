@@ -49,7 +49,8 @@ pub(super) fn compare(our_port: u16, version: &str, seed: u64, commands: usize) 
 
 /// The same without a command that the backend lacks.
 pub(super) fn compare_without(our_port: u16, version: &str, seed: u64, commands: usize, lacking: Option<&str>) {
-    let redis = Redis::start(&[]).expect("Redis");
+    // In its compact encoding, Redis keeps the fields of a hash in the order in which they were added.
+    let redis = Redis::start(&["--hash-max-listpack-value", "1024"]).expect("Redis");
     let (mut ours, mut theirs, mut generator) = (Wire::at(our_port), Wire::at(redis.port()), Generator::new(seed));
     let reset = format!("HELLO {version}; DISCARD; SELECT 0; FLUSHALL");
     let (mut sent, mut queued, mut differences) = (0, Vec::new(), BTreeMap::new());
@@ -123,6 +124,30 @@ const SCRIPTS: &[&str] = &[
     "local now = redis.call('TIME') redis.call('SET', 't', now[1] - 1e9 + 0.25, 'EX', math.ceil(9.5)) return {redis.call('GET', 't') % 1 * 4, 2 / '4' .. ''}",
     "return {redis.call('EXISTS', 'k') < 1 and redis.call('SETEX', 'k', 900, 1), redis.call('GET', 'none') == false, redis.call('SET', 'k', 2, 'NX') or -1}",
     "redis.call('MSET', 'g:1', 1, 'h:1', 1) local page = redis.call('SCAN', 0, 'MATCH', 'g:*') return {tonumber(page[1]), page[2][1]:find(':', 2)}",
+    "return {redis.error_reply(''), redis.error_reply('-'), redis.error_reply('-A \\r\\nb\\r\\n'), redis.error_reply('a b', 'c'), redis.error_reply(1)}",
+    "return {redis.status_reply('A b\\nc'), redis.status_reply('a', 'b'), redis.status_reply(), {err = 'A b\\r\\n'}, {ok = 'a\\0b'}}",
+    "return {{big_number = '123456789012345678901234567890'}, {verbatim_string = {format = 'md', string = 'a\\r\\nb'}}}",
+    "undeclared = 1",
+    "\nfunction undeclared() end",
+    "redis.call = nil",
+    "cjson.encode = nil",
+    "setmetatable(_G, {})",
+    "return {pcall(function() _G = {} end)}",
+    "return {pcall(function() return undeclared end)}",
+    "\n\nerror({err = 'MINE text'})",
+    "error('no position', 0)",
+    "return {math.mod(7, 4), string.gfind('a1', '%d')(), type(collectgarbage('count')), collectgarbage(), type(gcinfo())}",
+    "redis.set_repl(redis.REPL_ALL) redis.set_repl(7)",
+    "local json = ('[{\"a\":'):rep(500) .. '1' .. ('}]'):rep(500) return cjson.encode(cjson.decode(json)) == json",
+    "return cjson.decode(('['):rep(1000) .. (']'):rep(1000))",
+    "return cjson.decode(('['):rep(1001) .. (']'):rep(1001))",
+    "local t = {} for i = 1, 1000 do t = {t} end return cjson.encode(t)",
+    "return {cjson.encode({1e-17, 1e300, {[3] = 1}, {[1.5] = {}}}), cjson.decode('\"\\255\\t\\\\ud83d\\\\ude00\"'), cjson.decode(' +01.5e1 ')}",
+    "local all = {} for i, json in ipairs({'', '[1,]', '[1 2', '{1:2}', '{\"a\" 1}', '{\"a\":1]', '1 2', 'x', '\"a', '\"\\\\x\"', '\"\\\\ud83d\"', '-'}) do \
+        all[i] = select(2, pcall(function() return (cjson.decode(json)) end)) end return all",
+    "cjson.encode_max_depth(1) cjson.decode_max_depth(1) cjson.encode_invalid_numbers(true) cjson.encode_keep_buffer(true) \
+        local all = {pcall(cjson.encode, {{}}) or 0, pcall(cjson.decode, '[[]]') or 0, cjson.encode({1 / 0}), cjson.encode_max_depth()} \
+        cjson.encode_max_depth(1000) cjson.decode_max_depth(1000) cjson.encode_invalid_numbers(false) return all",
     "return nothing",
     "error('mine')",
     "return redis.call()",

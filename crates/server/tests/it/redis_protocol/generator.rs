@@ -14,6 +14,7 @@ const TEMPLATES: &str = "GET %s|GET %s|SET %k %v|SET %s %v ?%set ?%set ?%set|SET
     SCAN 0 COUNT 1000 MATCH %glob|SCAN 0 count 1000 TYPE %type|SCAN %cursor COUNT 0|SCAN 0 MATCH|\
     EXPIRE %k %ex ?%when ?%when|PEXPIRE %k %px ?%when|EXPIREAT %k %exat ?%when|PEXPIREAT %k %pxat ?%when|\
     TTL %k|PTTL %k|EXPIRETIME %k|PEXPIRETIME %k|PERSIST %k|\
+    HSET %h %field %long|HSET %h padding %long|MEMORY USAGE absent ?SAMPLES ?%i|MEMORY USAGE|\
     HSET %h %field %v|HSET %h %field %n %field ?%v|HMSET %h %field %v ?%v|HSETNX %h %field %v|HGET %k %field|HMGET %k %field ?%field|\
     HGETALL %k|HDEL %k %field ?%field ?float|HEXISTS %k %field|HLEN %k|HKEYS %k|HVALS %k|HSTRLEN %k %field|HINCRBY %h %field %n|\
     HINCRBYFLOAT %h float %x|HSCAN %k %cursor MATCH %glob|HSCAN %k 0 ?COUNT ?%i|\
@@ -95,6 +96,8 @@ impl Generator {
             "%field" => &[b"x", b"y", b"", b"\"\\", b"\xfe"],
             "%v" => &[b"", b"v", b"1", b" 1", b"007", b"{}", b"a\r\nb", b"\0\xff\"", "ü".as_bytes()],
             "%glob" => &[b"*", b"a*", b"?", b"[a-f]*", b"[^a]?", b"h\\*", b"*\xff*", b"\xc3*", b"h\xc3*", b"u*r*1", b"[", b"[]", b"x"],
+            // A hash with such a value is large enough to stay parsed during a transaction.
+            "%long" => &[&[b'l'; 600]],
             "%k" => {
                 return {
                     let class = self.pick(&["%s", "%s", "%h"]);

@@ -1,6 +1,6 @@
 //! Scripts that loop, eat memory, fail or reach for what is not theirs.
 
-use super::wire::{TOO_LONG, Wire, begins, encode, start, words};
+use super::wire::{Reply, TOO_LONG, Wire, begins, encode, script, start, words};
 
 #[test]
 fn whatever_ends_a_script_undoes_it() {
@@ -14,10 +14,16 @@ fn whatever_ends_a_script_undoes_it() {
         ("return pcall(string.rep, 'x', 2^29)", "-ERR the script needs too much memory"),
         ("local function f() return f() + 1 end return f()", "-ERR user_script:1: stack overflow"),
         ("local function f() return (string.gsub('a', 'a', f)) end return f()", "-ERR "),
+        (
+            "local t = {} for i = 2, 1000 do t = {t} end \
+             local function f() if not pcall(string.gsub, 'a', 'a', f) then redis.call('GET', 'other') redis.call('DBSIZE') cjson.encode(t) end end \
+             f() error('survived')",
+            "-ERR user_script:1: survived",
+        ),
         ("local t = {} t[1] = t return t", "-ERR reached lua stack limit"),
         ("local t = {} t[1] = t return cjson.encode(t)", "-ERR user_script:1: Cannot serialise"),
         ("local t = {string.rep('x', 1e5)} for i = 1, 40 do t = {t, t} end return t", "-ERR the reply is too large"),
-        ("return cjson.decode(string.rep('[', 1e5))", "-ERR user_script:1: Expected value"),
+        ("return cjson.decode(string.rep('[', 1e5))", "-ERR user_script:1: Found too many nested data structures (1001)"),
         ("for i = 0, 100 do redis.pcall('MSET', unpack(numbers(i * 200))) end", "-ERR a transaction takes at most 10000 keys"),
     ] {
         let numbers = "local function numbers(from) local all = {} for i = 1, 200 do all[i] = from + i end return all end";
@@ -98,4 +104,55 @@ fn the_errors_of_scripts_count_for_the_size_of_a_reply() {
     let commands = [vec![words("MULTI")], vec![words("EVAL error({err=('x'):rep(9e6)}) 0"); 8], vec![words("EXEC")]].concat();
     let reply = wire.pipeline(&commands).expect("replies").pop().expect("one").to_string();
     assert!(reply.starts_with("-ERR the reply is too large") || reply == TOO_LONG, "{} bytes", reply.len());
+}
+
+/// The arguments fill the first heap that a script gets at some point in this range.
+#[test]
+fn a_command_with_thousands_of_arguments_gets_a_reply_at_every_heap_size() {
+    let (server, _dir) = start(&[]);
+    let mut wire = Wire::to(&server);
+    for count in (3_000..=10_000).step_by(100) {
+        let arguments = (0..count).map(|number| format!("{number:060}").into_bytes());
+        let command = script("return #redis.call('pubsub', 'numsub', unpack(ARGV))", &[]).into_iter().chain(arguments).collect();
+        assert_eq!(wire.pipeline(&[command]).expect("a reply"), [Reply::Line(':', (2 * count).to_string())]);
+    }
+    wire.fill((0..6_500).map(|number| format!("cache:{number:054}")));
+    let delete = "local keys = redis.call('KEYS', 'cache:*') \
+        for i = 1, #keys, 5000 do redis.call('DEL', unpack(keys, i, math.min(i + 4999, #keys))) end return #keys";
+    assert_eq!((wire.eval(delete), wire.ask("DBSIZE")), (":6500".into(), ":0".into()));
+    server.stop();
+}
+
+/// Each script spends its time in one call of a native function.
+#[test]
+fn native_loops_stop_at_the_deadline() {
+    let (server, _dir) = start(&["--memory-mb", "1024"]);
+    let emptied = "local e = {} for i = 1, 5e4 do e[i] = 1 end for i = 1, 5e4 do e[i] = nil end";
+    let scripts = [
+        format!("{emptied} return cjson.encode(table.create(1e3, table.create(1e3, e)))"),
+        format!("{emptied} return table.create(1e3, table.create(1e3, {{map = e}}))"),
+        "return math.max(unpack(table.create(2e5, ('0'):rep(3e6))))".into(),
+        "table.sort(table.create(1e5, table.create(3e5, 1)), table.find)".into(),
+        "redis.call('HSET', 'h', ('a'):rep(9e6), 1) redis.call('HSCAN', 'h', 0, 'MATCH', '*[' .. ('b'):rep(1e3) .. 'a]x')".into(),
+    ];
+    let mut waiting = scripts.each_ref().map(|text| {
+        let mut wire = Wire::to(&server);
+        wire.send(&encode(&[script(text, &[])])).expect("sent");
+        wire
+    });
+    for (wire, text) in waiting.iter_mut().zip(&scripts) {
+        assert_eq!(wire.next(), TOO_LONG, "{text}");
+    }
+    let long_set = "return ('a'):rep(1e6):match('[' .. ('b'):rep(1e6) .. 'a]*')";
+    begins(&Wire::to(&server).eval(long_set), "-ERR user_script:1: the pattern is too long for a string of this size");
+}
+
+#[test]
+fn a_script_in_use_is_not_evicted_by_other_scripts() {
+    let (server, _dir) = start(&[]);
+    let mut wire = Wire::to(&server);
+    let sha = wire.ask("SCRIPT LOAD return'kept'");
+    for number in 0..1_100 {
+        assert!(wire.ask(&format!("SCRIPT LOAD return({number}); EVALSHA {sha} 0")).ends_with("; kept"), "after {number} scripts");
+    }
 }

@@ -1,6 +1,7 @@
 //! Commands and pipelines that are larger than a batch, a snapshot or the buffers of a socket.
 
 use super::wire::{Reply, Wire, begins, encode, start, words};
+use crate::running::eventually;
 
 /// Spring, Nextcloud and cachelib clear a cache so.
 #[test]
@@ -61,4 +62,37 @@ fn a_pipeline_that_is_sent_whole_before_the_first_read_does_not_stall() {
     wire.send(b"QUIT\r\n").expect("sent");
     let expected = format!("$60000\r\n{text}\r\n").repeat(200) + &"*1\r\n$-1\r\n".repeat(1_000) + "+OK\r\n";
     assert!(wire.rest() == expected, "replies are missing, or out of order");
+}
+
+#[test]
+fn values_that_can_never_fit_into_memory_together_get_a_permanent_error() {
+    let (server, _dir) = start(&["--memory-mb", "128"]);
+    let mut wire = Wire::to(&server);
+    let keys: Vec<String> = (0..30).map(|number| number.to_string()).collect();
+    keys.iter().for_each(|key| assert_eq!(wire.ask(&format!("SETRANGE {key} 1048575 x")), ":1048576"));
+    let (mget, too_large) = (format!("MGET {}", keys.join(" ")), "-ERR the values are larger than");
+    begins(&wire.ask(&mget), too_large);
+    begins(&wire.ask(&format!("MULTI; {mget}; EXEC")), &format!("+OK; +QUEUED; {too_large}"));
+    begins(&wire.eval("for i = 1, 40 do redis.call('SETRANGE', 'new' .. i, 1048575, 'x') end"), too_large);
+    begins(&wire.eval("local s = 'x' while true do s = s .. s end"), "-ERR the script needs too much memory");
+}
+
+#[test]
+fn clients_that_do_not_read_their_replies_stay_within_the_memory_budget() {
+    let (server, _dir) = start(&["--memory-mb", "128"]);
+    let mut wire = Wire::to(&server);
+    // The second value contains an escape, so its replies are copies instead of slices of the stored value.
+    assert_eq!(wire.ask(&format!("HSET h plain {0} escaped {0}\"", "v".repeat(4_096))), ":2");
+    let commands = ["plain", "escaped"].map(|field| format!("HMGET h{}", format!(" {field}").repeat(15_000)));
+    let stall = |command: &String| {
+        let mut wire = Wire::to(&server);
+        wire.send(&encode(&[words(command)])).expect("sent");
+        eventually("the reply begins", || wire.has_reply());
+        wire
+    };
+    let mut stalled: Vec<Wire> = commands.iter().cycle().take(12).map(stall).collect();
+    let peak_mib = server.memory_kib("VmHWM:") / 1_024;
+    assert!(peak_mib < 128 + 64, "the server used {peak_mib} MiB");
+    begins(&stalled.pop().expect("a client").next(), "-ERR the reply is too large");
+    assert_eq!(wire.ask("SETRANGE large 999999 x; HLEN h"), ":1000000; :2");
 }

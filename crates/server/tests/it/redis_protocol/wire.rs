@@ -3,7 +3,7 @@
 use std::{
     fmt,
     io::{self, BufRead, BufReader, Read, Write},
-    net::TcpStream,
+    net::{Shutdown, TcpStream},
 };
 
 use tempfile::TempDir;
@@ -88,6 +88,26 @@ impl Wire {
         self.0.get_mut().write_all(bytes)
     }
 
+    /// Closes the sending side only.
+    pub(super) fn finish_sending(&self) {
+        self.0.get_ref().shutdown(Shutdown::Write).expect("an open connection");
+    }
+
+    /// Whether a reply has begun to arrive. It does not wait.
+    pub(super) fn has_reply(&mut self) -> bool {
+        self.0.get_ref().set_nonblocking(true).expect("an open connection");
+        let has_reply = self.0.fill_buf().is_ok();
+        self.0.get_ref().set_nonblocking(false).expect("an open connection");
+        has_reply
+    }
+
+    /// Stores the value 1 under each of these keys.
+    pub(super) fn fill(&mut self, keys: impl Iterator<Item = String>) {
+        for keys in keys.collect::<Vec<_>>().chunks(10_000) {
+            assert_eq!(self.ask(&format!("MSET {} 1", keys.join(" 1 "))), "+OK");
+        }
+    }
+
     pub(super) fn read(&mut self) -> io::Result<Reply> {
         let mut line = Vec::new();
         self.0.read_until(b'\n', &mut line)?;
@@ -141,6 +161,10 @@ impl Wire {
         let mut replies = (0..10).map(|_| self.call(&[b"EVAL", script.as_bytes(), b"0"]).to_string());
         replies.find(|reply| reply != TOO_LONG).expect("the script ends in time")
     }
+}
+
+pub(super) fn script(text: &str, keys: &[&str]) -> Words {
+    ["EVAL", text, &keys.len().to_string()].iter().chain(keys).map(|word| word.as_bytes().to_vec()).collect()
 }
 
 #[track_caller]

@@ -1,0 +1,113 @@
+//! `INFO` and `MEMORY USAGE`, which monitoring tools send.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::{scan, subcommands::other_subcommand};
+use crate::{
+    channels::Topic,
+    command::{Answer, Context, split, whole_number, word},
+    databases::Database,
+    error::{Failure, SYNTAX},
+    keyspace::Count,
+    reply::Reply,
+};
+
+/// Frameworks refuse older versions, and send commands that are not here to newer ones.
+pub(super) const REDIS_VERSION: &str = "7.2.4";
+/// The approximate size of an entry's header: its version, revision and timestamps.
+const ENTRY_HEADER_BYTES: u64 = 48;
+
+/// How `INFO` gets the figures of its Keyspace section.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyCounts {
+    /// The client asked for the section by name, so all keys are counted.
+    Exact,
+    /// The section is one of the default ones.
+    Estimated,
+    Omitted,
+}
+
+impl KeyCounts {
+    pub(crate) fn of(arguments: &[Bytes]) -> Self {
+        if asks_for(arguments, &["keyspace", "all", "everything"]) {
+            Self::Exact
+        } else if arguments.is_empty() || asks_for(arguments, &["default"]) {
+            Self::Estimated
+        } else {
+            Self::Omitted
+        }
+    }
+}
+
+fn asks_for(arguments: &[Bytes], sections: &[&str]) -> bool {
+    arguments.iter().any(|argument| sections.iter().any(|section| argument.eq_ignore_ascii_case(section.as_bytes())))
+}
+
+pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    let node = context.node;
+    let (uptime, memory) = (node.started_at.elapsed().as_secs(), resident_bytes());
+    let server = format!(
+        "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\narch_bits:{}\nprocess_id:{}\ntcp_port:{}\n\
+         uptime_in_seconds:{uptime}\nuptime_in_days:{}\n",
+        env!("CARGO_PKG_VERSION"),
+        usize::BITS,
+        std::process::id(),
+        node.port,
+        uptime / 86_400,
+    );
+    let stats = format!(
+        "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\nevicted_keys:0\npubsub_channels:{}\n\
+         pubsub_patterns:{}\ntotal_error_replies:{}\n",
+        node.stats.connections.load(Ordering::Relaxed),
+        node.stats.commands.load(Ordering::Relaxed),
+        node.stats.rejected_connections.load(Ordering::Relaxed),
+        node.channels.name_count(Topic::Channel),
+        node.channels.name_count(Topic::Pattern),
+        node.stats.errors.load(Ordering::Relaxed),
+    );
+    let mut sections = vec![
+        ("Server", server),
+        ("Clients", format!("connected_clients:{}\nblocked_clients:0\n", node.clients.lock().len())),
+        ("Memory", format!("used_memory:{memory}\nused_memory_human:{}M\nmaxmemory:0\nmaxmemory_policy:noeviction\n", memory >> 20)),
+        ("Persistence", "loading:0\nrdb_bgsave_in_progress:0\naof_enabled:1\naof_rewrite_in_progress:0\n".into()),
+        ("Stats", stats),
+        ("Replication", "role:master\nconnected_slaves:0\n".into()),
+        ("Cluster", "cluster_enabled:0\n".into()),
+    ];
+    sections.retain(|(name, _)| arguments.is_empty() || asks_for(arguments, &["all", "everything", "default", name]));
+    let counts: Option<Vec<Count>> = match KeyCounts::of(arguments) {
+        KeyCounts::Exact => Some(Database::all().map(|database| scan::count(context, database)).collect::<Result<_, _>>()?),
+        KeyCounts::Estimated => Some(node.keyspace.counts(context.view.caller()).into()),
+        KeyCounts::Omitted => None,
+    };
+    if let Some(counts) = counts {
+        let used = counts.into_iter().enumerate().filter(|(_, count)| count.keys > 0);
+        let lines = used.map(|(number, Count { keys, expiring })| format!("db{number}:keys={keys},expires={expiring},avg_ttl=0\n"));
+        sections.push(("Keyspace", lines.collect()));
+    }
+    let sections: Vec<String> = sections.iter().map(|(name, lines)| format!("# {name}\n{lines}")).collect();
+    Ok(Reply::text(sections.join("\n").replace('\n', "\r\n")))
+}
+
+fn resident_bytes() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    kib.unwrap_or(0) << 10
+}
+
+/// Reports the uncompressed size of an entry. That size is known without sampling, so `SAMPLES` is only validated.
+pub(super) fn memory(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
+    let ([subcommand], arguments) = split(arguments)?;
+    let ("usage", [name, options @ ..]) = (&*word(subcommand), arguments) else {
+        return other_subcommand("memory", subcommand, arguments.len());
+    };
+    options.chunks(2).try_for_each(|option| -> Result<(), Failure> {
+        let ([option, samples], _) = split(option)?;
+        if word(option) == "samples" && whole_number(samples)? >= 0 { Ok(()) } else { Err(SYNTAX) }
+    })?;
+    let key = context.key(name)?;
+    let size = context.view.value_len(&key)?.map(|length| length + key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES);
+    Ok(size.map_or(Reply::Null, |size| Reply::Integer(size.cast_signed())))
+}

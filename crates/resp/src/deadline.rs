@@ -1,0 +1,24 @@
+//! When a command must stop: at a point in time, or earlier if its client has disconnected.
+
+use std::time::Instant;
+
+use tokio_util::sync::CancellationToken;
+
+use crate::error::{Failure, TOO_LONG};
+
+#[derive(Debug, Clone)]
+pub(crate) struct Deadline {
+    pub(crate) at: Instant,
+    pub(crate) abandoned: Option<CancellationToken>,
+}
+
+impl Deadline {
+    pub(crate) const fn at(at: Instant) -> Self {
+        Self { at, abandoned: None }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        let is_abandoned = self.abandoned.as_ref().is_some_and(CancellationToken::is_cancelled);
+        if Instant::now() < self.at && !is_abandoned { Ok(()) } else { Err(TOO_LONG) }
+    }
+}

@@ -1,0 +1,195 @@
+//! A parsed hash. It is stored as a JSON object whose values are strings. A value that HTTP wrote with another JSON type reads as its JSON
+//! text, and keeps that type until it is overwritten.
+
+use std::{borrow::Cow, fmt};
+
+use bytes::Bytes;
+use indexmap::IndexMap;
+use kvstore_service::Content;
+use kvstore_types::{MediaType, limits::JSON_NUMBER_CHARS_MAX};
+use serde::{
+    Deserializer,
+    de::{self, MapAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
+use crate::{
+    error::{Failure, WRONG_TYPE},
+    escape,
+};
+
+/// The memory that the index needs for one field.
+const FIELD_BYTES: usize = 96;
+/// While it parses, a hash asks for memory after this many fields.
+const RESERVE_EVERY_FIELDS: usize = 1_024;
+
+pub(crate) fn is_json(content: &Content) -> bool {
+    content.media_type.as_ref().is_some_and(MediaType::is_json)
+}
+
+pub(crate) fn is_hash(content: &Content) -> bool {
+    is_json(content) && content.bytes.trim_ascii_start().starts_with(b"{")
+}
+
+#[derive(Default)]
+pub(crate) struct Hash {
+    /// Names as text, and values as JSON. Most are slices of the stored document. A deleted field keeps its position with an empty value,
+    /// because removing it from the middle would move all later fields.
+    fields: IndexMap<Bytes, Bytes>,
+    deleted: usize,
+    /// Bytes of the names and values that were set since the hash was parsed.
+    added_bytes: usize,
+    pub(crate) is_changed: bool,
+}
+
+impl Hash {
+    /// Parses a stored value. `reserve` is called with the memory that the hash needs so far.
+    pub(crate) fn parse(content: &Content, reserve: &mut dyn FnMut(usize) -> Result<(), Failure>) -> Result<Self, Failure> {
+        let json = is_hash(content).then(|| std::str::from_utf8(&content.bytes).ok()).flatten().ok_or(WRONG_TYPE)?;
+        let mut failure = WRONG_TYPE;
+        let parser = Parser { document: &content.bytes, reserve, failure: &mut failure };
+        let fields = serde_json::Deserializer::from_str(json).deserialize_map(parser).map_err(|_| failure)?;
+        Ok(Self { fields, ..Self::default() })
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.fields.len() - self.deleted
+    }
+
+    /// The memory that it needs in addition to the stored document.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.fields.len() * FIELD_BYTES + self.added_bytes
+    }
+
+    pub(crate) fn get(&self, field: &[u8]) -> Option<Element<'_>> {
+        self.json(field).map(Element::Value)
+    }
+
+    /// The names and values in the order in which the fields were added.
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = [Element<'_>; 2]> {
+        self.fields.iter().filter(|(_, json)| !json.is_empty()).map(|(name, json)| [Element::Name(name), Element::Value(json)])
+    }
+
+    /// Returns whether the field is new.
+    pub(crate) fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
+        self.set_json(field, serde_json::to_string(&escape::to_text(value)).unwrap_or_default())
+    }
+
+    /// Stores the result of an increment. A JSON number stays a number.
+    pub(crate) fn set_number(&mut self, field: &[u8], number: &str) {
+        match self.json(field).and_then(|json| json.first()) {
+            None | Some(b'"') => self.set(field, number.as_bytes()),
+            _ if number.len() <= JSON_NUMBER_CHARS_MAX => self.set_json(field, number.into()),
+            _ => self.set_json(field, format!("{:e}", number.parse::<f64>().unwrap_or_default())),
+        };
+    }
+
+    /// Returns whether the field existed.
+    pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
+        let existed = self.fields.get_mut(escape::to_text(field).as_bytes()).is_some_and(|json| !std::mem::take(json).is_empty());
+        self.deleted += usize::from(existed);
+        self.is_changed |= existed;
+        existed
+    }
+
+    pub(crate) fn to_json(&self) -> Bytes {
+        let mut json = Vec::with_capacity(self.fields.iter().map(|(name, value)| name.len() + value.len() + 4).sum::<usize>() + 1);
+        for (name, value) in self.fields.iter().filter(|(_, value)| !value.is_empty()) {
+            json.push(if json.is_empty() { b'{' } else { b',' });
+            // Writing a string to memory cannot fail.
+            let _ = serde_json::to_writer(&mut json, &String::from_utf8_lossy(name));
+            json.push(b':');
+            json.extend_from_slice(value);
+        }
+        json.push(b'}');
+        json.into()
+    }
+
+    fn json(&self, field: &[u8]) -> Option<&Bytes> {
+        self.fields.get(escape::to_text(field).as_bytes()).filter(|json| !json.is_empty())
+    }
+
+    fn set_json(&mut self, field: &[u8], json: String) -> bool {
+        let name = Bytes::from(escape::to_text(field).into_owned());
+        // A field that was deleted and is set again moves to the end, as in Redis.
+        if self.fields.get(&name).is_some_and(Bytes::is_empty) {
+            self.fields.shift_remove(&name);
+            self.deleted -= 1;
+        }
+        self.is_changed = true;
+        self.added_bytes += name.len() + json.len();
+        self.fields.insert(name, json.into()).is_none()
+    }
+}
+
+/// The name or the value of a field, in its stored form.
+#[derive(Clone, Copy)]
+pub(crate) enum Element<'a> {
+    Name(&'a Bytes),
+    Value(&'a Bytes),
+}
+
+impl<'a> Element<'a> {
+    /// The bytes that a client sees. They are borrowed unless they contain escapes.
+    pub(crate) fn bytes(self) -> Cow<'a, [u8]> {
+        let text = match self {
+            Self::Name(name) => String::from_utf8_lossy(name),
+            Self::Value(json) => match unquote(json) {
+                Some(text) => text,
+                None => return Cow::Borrowed(json),
+            },
+        };
+        match text {
+            Cow::Borrowed(text) if !escape::has_escapes(text) => Cow::Borrowed(text.as_bytes()),
+            text => Cow::Owned(escape::to_bytes(&text)),
+        }
+    }
+
+    /// The buffer that [`Self::bytes`] borrows from.
+    pub(crate) const fn buffer(self) -> &'a Bytes {
+        let (Self::Name(buffer) | Self::Value(buffer)) = self;
+        buffer
+    }
+}
+
+/// The text of a JSON string, or `None` for any other JSON value.
+fn unquote(json: &[u8]) -> Option<Cow<'_, str>> {
+    let [b'"', inner @ .., b'"'] = json else { return None };
+    if inner.contains(&b'\\') {
+        serde_json::from_slice(json).ok().map(Cow::Owned)
+    } else {
+        std::str::from_utf8(inner).ok().map(Cow::Borrowed)
+    }
+}
+
+struct Parser<'a> {
+    document: &'a Bytes,
+    reserve: &'a mut dyn FnMut(usize) -> Result<(), Failure>,
+    failure: &'a mut Failure,
+}
+
+impl<'de> Visitor<'de> for Parser<'_> {
+    type Value = IndexMap<Bytes, Bytes>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a JSON object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut fields = IndexMap::new();
+        while let Some((name, value)) = map.next_entry::<&RawValue, &RawValue>()? {
+            let name = match unquote(name.get().as_bytes()).ok_or_else(|| de::Error::custom("the name is not valid"))? {
+                Cow::Borrowed(name) => self.document.slice_ref(name.as_bytes()),
+                Cow::Owned(name) => name.into(),
+            };
+            fields.insert(name, self.document.slice_ref(value.get().as_bytes()));
+            if fields.len().is_multiple_of(RESERVE_EVERY_FIELDS)
+                && let Err(failure) = (self.reserve)(fields.len() * FIELD_BYTES)
+            {
+                *self.failure = failure;
+                return Err(de::Error::custom("there is no memory for more fields"));
+            }
+        }
+        Ok(fields)
+    }
+}

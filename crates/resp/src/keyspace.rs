@@ -1,0 +1,127 @@
+//! Estimated key counts for a plain `INFO`. The store keeps no count and clients send `INFO` whenever they connect, so the keys are counted
+//! in the background and the result is reused. The more keys there are, the longer it is reused.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kvstore_service::{Caller, Demand, Right, Service};
+use kvstore_types::{Consistency, Projection, limits::PAGE_ENTRIES_MAX};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::{
+    databases::Database,
+    error::Failure,
+    limits::{DATABASES, LISTING_TIME_MAX},
+    listing::Listing,
+    recent::Recent,
+};
+
+/// Callers with different prefixes see different counts. A node keeps the estimates for this many sets of prefixes.
+const ESTIMATES_MAX: usize = 64;
+/// Fewer keys than this are counted again for each `INFO`.
+const FEW_KEYS: usize = 2_000;
+/// How long `INFO` waits for a count that is expected to be fast.
+const WAIT_MAX: Duration = Duration::from_millis(250);
+/// Any other count is reused for this many times its duration, which limits the load to 5% of one thread.
+const REUSE_FACTOR: u32 = 20;
+
+/// The keys of one database.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Count {
+    pub(crate) keys: usize,
+    pub(crate) expiring: usize,
+}
+
+pub(crate) type Counts = [Count; DATABASES as usize];
+
+#[derive(Default)]
+struct Estimate {
+    /// Until the first count is complete, these are the keys that it has found so far.
+    counts: Counts,
+    is_counting: bool,
+    /// It is `None` until the first count is complete.
+    next_count: Option<Instant>,
+    is_slow: bool,
+}
+
+pub(crate) struct Keyspace(Mutex<Recent<Vec<String>, watch::Sender<Estimate>>>);
+
+impl Default for Keyspace {
+    fn default() -> Self {
+        Self(Mutex::new(Recent::new(ESTIMATES_MAX, usize::MAX)))
+    }
+}
+
+impl Keyspace {
+    /// The latest counts of the keys that the caller may read.
+    pub(crate) fn counts(&self, caller: &Caller) -> Counts {
+        self.estimate(caller).map(|estimate| estimate.borrow().counts).unwrap_or_default()
+    }
+
+    /// Starts a new count if one is due, and waits briefly for it unless it is known to be slow.
+    pub(crate) async fn refresh(&self, service: &Service, caller: &Arc<Caller>) {
+        let Some(estimate) = self.estimate(caller) else { return };
+        let is_due = estimate.send_if_modified(|estimate| {
+            let is_due = !estimate.is_counting && estimate.next_count.is_none_or(|at| Instant::now() >= at);
+            estimate.is_counting |= is_due;
+            is_due
+        });
+        if is_due {
+            tokio::spawn(recount(service.clone(), Arc::clone(caller), estimate.clone()));
+        }
+        let mut changes = estimate.subscribe();
+        let _ = tokio::time::timeout(WAIT_MAX, changes.wait_for(|estimate| !estimate.is_counting || estimate.is_slow)).await;
+    }
+
+    fn estimate(&self, caller: &Caller) -> Option<watch::Sender<Estimate>> {
+        let prefixes: Vec<String> = caller.prefixes(Right::Read).ok()?.into_iter().map(Into::into).collect();
+        let mut estimates = self.0.lock();
+        Some(estimates.get(&prefixes).unwrap_or_else(|| {
+            let estimate = watch::Sender::default();
+            estimates.insert(prefixes, estimate.clone(), 0);
+            estimate
+        }))
+    }
+}
+
+async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<Estimate>) {
+    let started = Instant::now();
+    let counts = count(&service, &caller, &estimate, started).await;
+    let duration = started.elapsed();
+    estimate.send_modify(|estimate| {
+        // `INFO` must work while the store is failing, so an error keeps the previous counts.
+        estimate.counts = counts.unwrap_or(estimate.counts);
+        estimate.is_slow = duration > WAIT_MAX;
+        let is_cheap = !estimate.is_slow && estimate.counts.iter().map(|count| count.keys).sum::<usize>() < FEW_KEYS;
+        estimate.next_count = Some(Instant::now() + if is_cheap { Duration::ZERO } else { duration * REUSE_FACTOR });
+        estimate.is_counting = false;
+    });
+}
+
+/// Counts the keys of all databases in one pass. If that takes too long, the result is a lower bound.
+async fn count(service: &Service, caller: &Caller, estimate: &watch::Sender<Estimate>, started: Instant) -> Result<Counts, Failure> {
+    // The count is not a command, so it does not use up the token's rate.
+    let (session, _) = service.enter_run(caller, 0, Demand::Control)?;
+    let (mut listing, mut counts) = (Listing::of_all_databases(caller)?, Counts::default());
+    while let Some(query) = listing.query(PAGE_ENTRIES_MAX, Projection::Header).filter(|_| started.elapsed() < LISTING_TIME_MAX) {
+        let page = session.read_range(&query, Consistency::Stale).await?.page;
+        for entry in &page.entries {
+            let database = Database::of(entry.key.as_str());
+            if let Some(count) = counts.get_mut(usize::from(database.number())).filter(|_| entry.key.as_str() != database.prefix()) {
+                count.keys += 1;
+                count.expiring += usize::from(entry.header.expires_at.is_some());
+            }
+        }
+        listing.advance(page.next)?;
+        estimate.send_modify(|estimate| {
+            estimate.is_slow |= started.elapsed() > WAIT_MAX;
+            if estimate.next_count.is_none() {
+                estimate.counts = counts;
+            }
+        });
+    }
+    Ok(counts)
+}

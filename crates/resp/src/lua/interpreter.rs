@@ -1,0 +1,203 @@
+//! A Luau interpreter with the Redis library, which runs one script at a time within a quota. It knows commands only as a callback.
+
+use std::{cell::Cell, rc::Rc, sync::LazyLock, time::Instant};
+
+use bytes::Bytes;
+use kvstore_service::Budget;
+use mlua::{
+    Function, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState,
+    chunk::{ChunkMode, Compiler},
+};
+
+use super::{
+    convert::{Exporter, to_lua},
+    json_decode::decode,
+    json_encode::{JsonError, encode},
+    quota::Quota,
+};
+use crate::{
+    command::Answer,
+    error::{Failure, TOO_LONG, shown},
+    limits::TABLE_DEPTH_MAX,
+    reply::Reply,
+};
+
+/// The bytecode of the chunks that prepare an interpreter.
+static LIBRARY: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
+    [include_str!("interruptible.luau"), include_str!("library.luau")].map(|source| Compiler::new().compile(source).unwrap_or_default())
+});
+
+/// A script with its arguments.
+pub(crate) struct Invocation<'a> {
+    pub(crate) sha: &'a str,
+    pub(crate) bytecode: &'a [u8],
+    pub(crate) keys: &'a [Bytes],
+    pub(crate) values: &'a [Bytes],
+}
+
+/// The resources that a script can use outside its interpreter.
+pub(super) struct Host<'a> {
+    /// Runs a command, given as its name and arguments.
+    pub(super) call: &'a mut dyn FnMut(&[Bytes]) -> Answer,
+    pub(super) command_bytes_max: usize,
+    /// The budget for values that are copied out of the heap.
+    pub(super) budget: &'a Budget,
+}
+
+/// Why an attempt to run a script ended without a reply.
+#[derive(Debug)]
+pub(super) enum Interruption {
+    OutOfMemory,
+    Failed(Failure),
+}
+
+pub(super) struct Interpreter {
+    environment: Table,
+    runner: Function,
+    quota: Rc<Cell<Quota>>,
+    lua: Lua,
+}
+
+impl Interpreter {
+    pub(super) fn new() -> mlua::Result<Self> {
+        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::DEBUG, LuaOptions::new())?;
+        lua.set_memory_limit(usize::MAX)?;
+        let quota = Rc::new(Cell::new(Quota { deadline: Instant::now(), heap_bytes: 0 }));
+        let [for_encode, for_decode, for_interrupt] = [(); 3].map(|()| Rc::clone(&quota));
+        let natives = (
+            lua.create_function(|lua, text: LuaString| Quota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes()))))?,
+            lua.create_function(|_, text: LuaString| {
+                tracing::debug!(text = ?shown(&text.as_bytes()), "a script logs");
+                Ok(())
+            })?,
+            lua.create_function(move |lua, (value, depth_max, allows_invalid_numbers): (Value, usize, bool)| {
+                Quota::suspend(lua, || JsonError::into_lua(lua, encode(lua, for_encode.get(), &value, depth_max, allows_invalid_numbers)))
+            })?,
+            lua.create_function(move |lua, (json, depth_max): (LuaString, usize)| {
+                Quota::suspend(lua, || JsonError::into_lua(lua, decode(lua, for_decode.get(), &json.as_bytes(), depth_max)))
+            })?,
+            Value::NULL,
+            TABLE_DEPTH_MAX,
+        );
+        let [interruptible, library] = LIBRARY.each_ref().map(|chunk| lua.load(&**chunk).set_mode(ChunkMode::Binary).set_name("=redis"));
+        interruptible.exec()?;
+        let (environment, runner) = library.call(natives)?;
+        lua.set_interrupt(move |_| for_interrupt.get().check_time().map(|()| VmState::Continue));
+        Ok(Self { environment, runner, quota, lua })
+    }
+
+    /// Runs a script. After an error the interpreter must not be used again.
+    pub(super) fn run(&self, invocation: &Invocation<'_>, quota: Quota, host: Host<'_>) -> Result<Reply, Interruption> {
+        self.quota.set(quota);
+        let mut fatal = None;
+        let result = self.call(invocation, host, &mut fatal);
+        match (fatal, result) {
+            (Some(failure), _) => Err(Interruption::Failed(failure)),
+            (None, Ok(answer)) => answer.map_err(Interruption::Failed),
+            (None, Err(_)) if quota.check_time().is_err() => Err(Interruption::Failed(TOO_LONG)),
+            // The runner reports the errors of the script itself, so every other error comes from a failed allocation.
+            (None, Err(_)) => Err(Interruption::OutOfMemory),
+        }
+    }
+
+    /// `fatal` receives a rejection or a limit that a command meets, because the script must not continue as if the key were missing.
+    fn call(&self, invocation: &Invocation<'_>, host: Host<'_>, fatal: &mut Option<Failure>) -> mlua::Result<Answer> {
+        let (lua, quota, Host { call, command_bytes_max, budget }) = (&self.lua, self.quota.get(), host);
+        let chunk = lua.load(invocation.bytecode).set_mode(ChunkMode::Binary).set_name("@user_script");
+        let script = chunk.set_environment(self.environment.clone()).into_function()?;
+        let list = |all: &[Bytes]| to_lua(lua, quota, Reply::Array(all.iter().cloned().map(Reply::Bulk).collect()));
+        let (keys, values) = (list(invocation.keys)?, list(invocation.values)?);
+        let (status, result, line): (LuaString, Value, Option<i64>) = lua.scope(|scope| {
+            let command = scope.create_function_mut(|lua, (arguments, count): (Table, usize)| {
+                Quota::suspend(lua, || {
+                    let mut exporter = Exporter::new(quota, budget);
+                    match exporter.arguments(&arguments, count, command_bytes_max).and_then(|arguments| call(&arguments)) {
+                        Ok(reply) => to_lua(lua, quota, reply),
+                        Err(failure @ Failure::Text(_)) => to_lua(lua, quota, failure.into_reply()),
+                        Err(failure) => {
+                            *fatal = Some(failure);
+                            Err(mlua::Error::runtime("the command was rejected"))
+                        }
+                    }
+                })
+            })?;
+            quota.enforce(lua, || self.runner.call((script, command, keys, values)))
+        })?;
+        match (&*status.as_bytes(), &result) {
+            (b"ok", _) => Ok(Exporter::new(quota, budget).reply(&result, 0)),
+            (b"error", Value::String(text)) => {
+                let position = line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();
+                Ok(Err(format!("{} script: {}{position}", text.to_string_lossy(), invocation.sha).into()))
+            }
+            _ => Err(mlua::Error::runtime("the script was stopped")),
+        }
+    }
+}
+
+pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
+    sha1_smol::Sha1::from(bytes).digest().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Runs a script in a new interpreter, with this much memory on top of what the interpreter needs. Each command returns its arguments.
+    fn run(source: &str, keys: &[Bytes], spare_bytes: usize) -> Result<Reply, Interruption> {
+        let (interpreter, bytecode) = (Interpreter::new().unwrap(), Compiler::new().compile(source).unwrap());
+        let quota = Quota { deadline: Instant::now() + Duration::from_secs(600), heap_bytes: interpreter.lua.used_memory() + spare_bytes };
+        let call = &mut |arguments: &[Bytes]| Ok(Reply::Array(arguments.iter().cloned().map(Reply::Bulk).collect()));
+        let host = Host { call, command_bytes_max: usize::MAX, budget: &Budget::default() };
+        interpreter.run(&Invocation { sha: "", bytecode: &bytecode, keys, values: keys }, quota, host)
+    }
+
+    #[test]
+    fn every_memory_limit_yields_the_correct_result_or_out_of_memory() {
+        let keys: Vec<Bytes> = (0..600).map(|number| format!("{number:060}").into()).collect();
+        for source in [
+            "return #KEYS + #ARGV",
+            "return #redis.call('echo', unpack(KEYS))",
+            "return {pcall(function() return #redis.pcall(unpack(KEYS)) + select('#', string.byte(table.concat(KEYS), 1, 4000)) end)}",
+            "local t = {} for i, key in ipairs(KEYS) do t[i] = {name = key} end return #cjson.decode(cjson.encode(t))",
+            "return {pcall(cjson.decode, cjson.encode(KEYS) .. '!')}",
+            "local t = KEYS for i = 1, 300 do t = {t, {map = {[i] = redis.sha1hex(i)}}, redis.error_reply('E ' .. i)} end return t",
+            "local t = redis.call(unpack(KEYS)) error(table.concat(t))",
+        ] {
+            let expected = format!("{:?}", run(source, &keys, 64 << 20));
+            assert!(expected.starts_with("Ok(") || source.contains("error("), "{source}: {expected}");
+            // Luau allocates small objects in pages of 16 KiB, so these steps make each allocation fail at least once.
+            let results = (0..).map(|step| run(source, &keys, step * 4_096));
+            let (mut failures, mut successes) = (0, 0);
+            for result in results {
+                if matches!(result, Err(Interruption::OutOfMemory)) {
+                    failures += 1;
+                } else {
+                    assert!(format!("{result:?}") == expected, "{source}: {result:?}");
+                    successes += 1;
+                }
+                if successes == 8 {
+                    break;
+                }
+            }
+            assert!(failures > 8, "the sweep began above the memory that {source} needs");
+        }
+    }
+
+    /// Scripts run on threads with 2 MiB of stack. This test keeps 128 KiB of that in reserve. An optimized build needs far less
+    /// stack than a test build.
+    #[test]
+    fn the_deepest_recursion_fits_on_the_stack() {
+        let source = "local list, map = {1}, {a = 1} for i = 2, 1000 do list, map = {list}, {a = map} end
+            local function dive()
+                local is_deeper = pcall(string.gsub, 'a', 'a', dive)
+                if not is_deeper then cjson.decode(cjson.encode(list)) cjson.encode(map) string.match('', ('(a?)'):rep(32)) end
+            end
+            dive() return list";
+        let thread = std::thread::Builder::new()
+            .stack_size((2 << 20) - (128 << 10))
+            .spawn(move || run(source, &[], 64 << 20).map(|reply| reply.weight()));
+        assert_eq!(thread.unwrap().join().unwrap().unwrap(), 1_001 * size_of::<Reply>());
+    }
+}

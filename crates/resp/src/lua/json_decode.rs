@@ -1,0 +1,181 @@
+//! `cjson.decode`, with the rules and error messages of the library in Redis.
+//!
+//! `serde_json` does not fit here. Scripts decode documents that are nested a thousand levels deep and strings that are not UTF-8, and they
+//! may depend on the error messages.
+
+use mlua::{Lua, Table, Value};
+
+use super::{json_encode::JsonError, quota::Quota};
+
+pub(super) fn decode(lua: &Lua, quota: Quota, json: &[u8], depth_max: usize) -> Result<Value, JsonError> {
+    let mut lexer = Lexer { lua, quota, json, start: 0, end: 0 };
+    // The open tables, each with the name of the field that is being read if it is an object.
+    let mut open: Vec<(Table, Option<Value>)> = Vec::new();
+    let mut token = lexer.next()?;
+    loop {
+        let mut value = match token {
+            Token::Scalar(value) => value,
+            Token::Punctuation(bracket @ (b'{' | b'[')) => {
+                if open.len() >= depth_max {
+                    let message = format!("Found too many nested data structures ({}) at character {}", open.len() + 1, lexer.end);
+                    return Err(JsonError::Invalid(message));
+                }
+                let table = lua.create_table()?;
+                match (bracket, lexer.next()?) {
+                    (b'{', Token::Punctuation(b'}')) | (b'[', Token::Punctuation(b']')) => Value::Table(table),
+                    (_, first) => {
+                        let (name, next) = lexer.element(first, bracket == b'{')?;
+                        open.push((table, name));
+                        token = next;
+                        continue;
+                    }
+                }
+            }
+            other => return Err(lexer.unexpected("value", &other)),
+        };
+        // Store the value, and close each table that ends after it.
+        token = loop {
+            let Some((table, name)) = open.pop() else {
+                return match lexer.next()? {
+                    Token::End => Ok(value),
+                    other => Err(lexer.unexpected("the end", &other)),
+                };
+            };
+            let is_object = name.is_some();
+            name.map_or_else(|| table.raw_push(&value), |name| table.raw_set(name, &value))?;
+            match (is_object, lexer.next()?) {
+                (true, Token::Punctuation(b'}')) | (false, Token::Punctuation(b']')) => value = Value::Table(table),
+                (_, Token::Punctuation(b',')) => {
+                    let first = lexer.next()?;
+                    let (name, next) = lexer.element(first, is_object)?;
+                    open.push((table, name));
+                    break next;
+                }
+                (true, other) => return Err(lexer.unexpected("comma or object end", &other)),
+                (false, other) => return Err(lexer.unexpected("comma or array end", &other)),
+            }
+        };
+    }
+}
+
+enum Token {
+    Scalar(Value),
+    Punctuation(u8),
+    End,
+    Invalid(&'static str),
+}
+
+struct Lexer<'a> {
+    lua: &'a Lua,
+    quota: Quota,
+    json: &'a [u8],
+    /// The position of the last token, or of the error in it.
+    start: usize,
+    end: usize,
+}
+
+impl Lexer<'_> {
+    /// Reads up to the token that begins an element's value. In an object, it also returns the name before the value.
+    fn element(&mut self, first: Token, is_in_object: bool) -> Result<(Option<Value>, Token), JsonError> {
+        match first {
+            first if !is_in_object => Ok((None, first)),
+            Token::Scalar(name @ Value::String(_)) => match self.next()? {
+                Token::Punctuation(b':') => Ok((Some(name), self.next()?)),
+                other => Err(self.unexpected("colon", &other)),
+            },
+            other => Err(self.unexpected("object key string", &other)),
+        }
+    }
+
+    fn unexpected(&self, expected: &str, token: &Token) -> JsonError {
+        let found = match token {
+            Token::Scalar(Value::String(_)) => "T_STRING",
+            Token::Scalar(Value::Number(_)) => "T_NUMBER",
+            Token::Scalar(Value::Boolean(_)) => "T_BOOLEAN",
+            Token::Scalar(_) => "T_NULL",
+            Token::Punctuation(b'{') => "T_OBJ_BEGIN",
+            Token::Punctuation(b'}') => "T_OBJ_END",
+            Token::Punctuation(b'[') => "T_ARR_BEGIN",
+            Token::Punctuation(b']') => "T_ARR_END",
+            Token::Punctuation(b':') => "T_COLON",
+            Token::Punctuation(_) => "T_COMMA",
+            Token::End => "T_END",
+            Token::Invalid(reason) => reason,
+        };
+        JsonError::Invalid(format!("Expected {expected} but found {found} at character {}", self.start + 1))
+    }
+
+    fn rest(&self) -> &[u8] {
+        self.json.get(self.end..).unwrap_or_default()
+    }
+
+    fn next(&mut self) -> mlua::Result<Token> {
+        self.quota.check(self.lua, 0)?;
+        self.end += self.rest().iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n')).count();
+        self.start = self.end;
+        let (length, token) = match self.rest() {
+            [] | [0, ..] => (0, Token::End),
+            [byte @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (1, Token::Punctuation(*byte)),
+            [b'"', ..] => return self.string(),
+            [b't', b'r', b'u', b'e', ..] => (4, Token::Scalar(Value::Boolean(true))),
+            [b'f', b'a', b'l', b's', b'e', ..] => (5, Token::Scalar(Value::Boolean(false))),
+            [b'n', b'u', b'l', b'l', ..] => (4, Token::Scalar(Value::NULL)),
+            rest => number(rest),
+        };
+        self.end += length;
+        Ok(token)
+    }
+
+    fn string(&mut self) -> mlua::Result<Token> {
+        let mut text = Vec::new();
+        self.end += 1;
+        let reason = loop {
+            let plain = memchr::memchr3(b'"', b'\\', 0, self.rest()).unwrap_or(self.rest().len());
+            text.extend_from_slice(self.rest().get(..plain).unwrap_or_default());
+            self.end += plain;
+            let (length, character) = match self.rest() {
+                [b'"', ..] => {
+                    self.end += 1;
+                    return Ok(Token::Scalar(Value::String(self.quota.create_string(self.lua, &text)?)));
+                }
+                [] | [0, ..] => break "unexpected end of string",
+                [_, byte @ (b'"' | b'\\' | b'/'), ..] => (2, char::from(*byte)),
+                [_, b'b', ..] => (2, '\u{8}'),
+                [_, b'f', ..] => (2, '\u{c}'),
+                [_, b'n', ..] => (2, '\n'),
+                [_, b'r', ..] => (2, '\r'),
+                [_, b't', ..] => (2, '\t'),
+                escape @ [_, b'u', ..] => match unicode_escape(escape) {
+                    Some(found) => found,
+                    None => break "invalid unicode escape code",
+                },
+                _ => break "invalid escape code",
+            };
+            text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+            self.end += length;
+        };
+        self.start = self.end;
+        Ok(Token::Invalid(reason))
+    }
+}
+
+/// Reads a number and returns its length. Like Redis, it also accepts a plus sign, leading zeros, `inf` and `nan`.
+fn number(json: &[u8]) -> (usize, Token) {
+    let length = json.iter().take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.')).count();
+    let text = json.get(..length).filter(|text| !text.starts_with(b".")).and_then(|text| std::str::from_utf8(text).ok());
+    match (text.and_then(|text| text.parse().ok()), json) {
+        (Some(number), _) => (length, Token::Scalar(Value::Number(number))),
+        (None, [b'+' | b'-' | b'0'..=b'9', ..]) => (0, Token::Invalid("invalid number")),
+        (None, _) => (0, Token::Invalid("invalid token")),
+    }
+}
+
+/// Reads `\uXXXX` or a surrogate pair, and returns its length.
+fn unicode_escape(json: &[u8]) -> Option<(usize, char)> {
+    let unit = |at: usize| {
+        let digits = json.get(at..at + 6)?.strip_prefix(b"\\u")?;
+        u16::try_from(digits.iter().try_fold(0, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)?))?).ok()
+    };
+    let character = char::decode_utf16([unit(0)?].into_iter().chain(unit(6))).next()?.ok()?;
+    Some((character.len_utf16() * 6, character))
+}

@@ -1,0 +1,163 @@
+//! `cjson.encode`, with the rules and error messages of the library in Redis.
+
+use mlua::{Lua, LuaString, Table, Value};
+
+use super::{convert::number_text, quota::Quota};
+
+/// Strings are escaped in chunks of this size, with a check of the quota before each one.
+const CHUNK_BYTES: usize = 16 << 10;
+
+/// Why a conversion to or from JSON stopped.
+pub(super) enum JsonError {
+    /// The script gets this message as an error that it can catch.
+    Invalid(String),
+    /// The script ran out of time or memory.
+    Fatal(Box<mlua::Error>),
+}
+
+impl JsonError {
+    /// Converts a result to the two values that `library.luau` expects: the value, or nil and a message.
+    pub(super) fn into_lua(lua: &Lua, result: Result<Value, Self>) -> mlua::Result<(Value, Option<LuaString>)> {
+        match result {
+            Ok(value) => Ok((value, None)),
+            Err(Self::Invalid(message)) => Ok((Value::Nil, Some(lua.create_string(message)?))),
+            Err(Self::Fatal(error)) => Err(*error),
+        }
+    }
+}
+
+impl From<mlua::Error> for JsonError {
+    fn from(error: mlua::Error) -> Self {
+        Self::Fatal(Box::new(error))
+    }
+}
+
+pub(super) fn encode(lua: &Lua, quota: Quota, value: &Value, depth_max: usize, allows_invalid_numbers: bool) -> Result<Value, JsonError> {
+    let mut encoder = Encoder { lua, quota, depth_max, allows_invalid_numbers, json: Vec::new() };
+    encoder.value(value, 0)?;
+    Ok(Value::String(quota.create_string(lua, &encoder.json)?))
+}
+
+/// The functions that recurse do little themselves, because a document can be nested a thousand levels deep on a thread's normal stack.
+struct Encoder<'a> {
+    lua: &'a Lua,
+    quota: Quota,
+    depth_max: usize,
+    allows_invalid_numbers: bool,
+    json: Vec<u8>,
+}
+
+impl Encoder<'_> {
+    fn value(&mut self, value: &Value, depth: usize) -> Result<(), JsonError> {
+        let Value::Table(table) = value else { return self.scalar(value) };
+        match self.array_length(table, depth + 1)? {
+            0 => self.object(table, depth + 1),
+            length => self.array(table, length, depth + 1),
+        }
+    }
+
+    #[inline(never)]
+    fn array(&mut self, table: &Table, length: i64, depth: usize) -> Result<(), JsonError> {
+        for index in 1..=length {
+            self.json.push(if index == 1 { b'[' } else { b',' });
+            self.value(&element(table, index)?, depth)?;
+        }
+        self.json.push(b']');
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn object(&mut self, table: &Table, depth: usize) -> Result<(), JsonError> {
+        self.json.push(b'{');
+        let mut pairs = table.pairs();
+        while let Some(value) = self.next_field(&mut pairs)? {
+            self.value(&value, depth)?;
+        }
+        self.json.push(b'}');
+        Ok(())
+    }
+
+    /// Writes the name of the next field, and returns its value.
+    #[inline(never)]
+    fn next_field(&mut self, pairs: &mut impl Iterator<Item = mlua::Result<(Value, Value)>>) -> Result<Option<Value>, JsonError> {
+        let Some((name, value)) = pairs.next().transpose()? else { return Ok(None) };
+        self.json.extend((self.json.last() != Some(&b'{')).then_some(b','));
+        match name {
+            Value::String(_) => self.scalar(&name)?,
+            Value::Integer(_) | Value::Number(_) => {
+                self.json.push(b'"');
+                self.scalar(&name)?;
+                self.json.push(b'"');
+            }
+            other => return Err(unsupported(other.type_name(), "table key must be a number or string")),
+        }
+        self.json.push(b':');
+        Ok(Some(value))
+    }
+
+    /// A table whose keys are all positive integers is an array. Returns 0 for any other table.
+    #[inline(never)]
+    fn array_length(&self, table: &Table, depth: usize) -> Result<i64, JsonError> {
+        if depth > self.depth_max {
+            return Err(JsonError::Invalid(format!("Cannot serialise, excessive nesting ({depth})")));
+        }
+        self.check_quota()?;
+        let (mut count, mut last) = (0, 0);
+        for pair in table.pairs::<Value, Value>() {
+            let (Value::Integer(index @ 1..), _) = pair? else { return Ok(0) };
+            (count, last) = (count + 1, index.max(last));
+            self.quota.check_time()?;
+        }
+        if last > 10 && last > count * 2 { Err(unsupported("table", "excessively sparse array")) } else { Ok(last) }
+    }
+
+    #[inline(never)]
+    fn scalar(&mut self, value: &Value) -> Result<(), JsonError> {
+        self.check_quota()?;
+        let text = match value {
+            Value::Nil | Value::LightUserData(_) => "null".into(),
+            Value::Boolean(is_true) => is_true.to_string(),
+            Value::Integer(number) => number.to_string(),
+            Value::Number(number) if number.is_finite() || self.allows_invalid_numbers => number_text(*number),
+            Value::Number(_) => return Err(unsupported("number", "must not be NaN or Inf")),
+            Value::String(text) => return self.string(&text.as_bytes()),
+            other => return Err(unsupported(other.type_name(), "type not supported")),
+        };
+        self.json.extend_from_slice(text.as_bytes());
+        Ok(())
+    }
+
+    /// Bytes that are not UTF-8 stay as they are, as in Redis.
+    fn string(&mut self, text: &[u8]) -> Result<(), JsonError> {
+        self.json.push(b'"');
+        for chunk in text.chunks(CHUNK_BYTES) {
+            self.check_quota()?;
+            for byte in chunk {
+                match byte {
+                    b'"' | b'\\' | b'/' => self.json.extend([b'\\', *byte]),
+                    8 => self.json.extend_from_slice(b"\\b"),
+                    12 => self.json.extend_from_slice(b"\\f"),
+                    b'\t' | b'\n' | b'\r' => self.json.extend(byte.escape_ascii()),
+                    ..0x20 | 0x7F => self.json.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
+                    _ => self.json.push(*byte),
+                }
+            }
+        }
+        self.json.push(b'"');
+        Ok(())
+    }
+
+    /// The text is built outside the heap, but it has to fit there in the end.
+    fn check_quota(&self) -> mlua::Result<()> {
+        self.quota.check(self.lua, self.json.len())
+    }
+}
+
+#[inline(never)]
+fn element(table: &Table, index: i64) -> Result<Value, JsonError> {
+    Ok(table.raw_get(index)?)
+}
+
+fn unsupported(type_name: &str, reason: &str) -> JsonError {
+    JsonError::Invalid(format!("Cannot serialise {type_name}: {reason}"))
+}

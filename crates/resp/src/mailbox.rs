@@ -1,0 +1,111 @@
+//! The queue of messages that wait to be sent to one connection, and the limits at which a slow subscriber is disconnected.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use kvstore_service::{Budget, Reservation};
+use kvstore_types::keep_alive;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::{limits::MAILBOX_BYTES_MAX, memory_meter::MemoryMeter, reply::Reply};
+
+/// The memory of a message in addition to its channel and payload.
+pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 160;
+/// The memory of one entry in a queue that doubles when it grows.
+const ENTRY_BYTES: usize = 2 * size_of::<Entry>();
+
+/// A message, shared by all of its receivers.
+pub(crate) struct Message {
+    pub(crate) channel: Bytes,
+    pub(crate) payload: Bytes,
+    pub(crate) share: Reservation,
+}
+
+/// A message with the pattern that it matched.
+type Entry = (Option<Bytes>, Arc<Message>);
+
+/// A subscriber has missed a message, and is disconnected so that it knows.
+pub(crate) struct Gap;
+
+pub(crate) struct Mailbox {
+    queue: Mutex<Queue>,
+    budget: Budget,
+    pub(crate) filled: Notify,
+}
+
+#[derive(Default)]
+struct Queue {
+    entries: VecDeque<Entry>,
+    meter: MemoryMeter,
+    bytes: u64,
+    /// Bytes that have arrived since the connection last took a message.
+    stalled_bytes: u64,
+    /// The delivery round of the newest message.
+    round: u64,
+    has_gap: bool,
+}
+
+impl Mailbox {
+    pub(crate) fn new(budget: Budget) -> Self {
+        Self { queue: Mutex::default(), budget, filled: Notify::new() }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.queue.lock().entries.len()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.queue.lock().bytes
+    }
+
+    pub(crate) fn take(&self) -> Result<Option<Reply>, Gap> {
+        let mut queue = self.queue.lock();
+        let Some((pattern, message)) = queue.entries.pop_front() else {
+            return if queue.has_gap { Err(Gap) } else { Ok(None) };
+        };
+        (queue.bytes, queue.stalled_bytes) = (queue.bytes - message.share.bytes(), 0);
+        if queue.entries.is_empty() {
+            queue.entries.shrink_to(16);
+        }
+        let entries_bytes = queue.entries.len() * ENTRY_BYTES;
+        queue.meter.release_to(entries_bytes);
+        let kind = Reply::bulk(if pattern.is_some() { "pmessage" } else { "message" });
+        // The payload keeps the message's reservation until it is sent.
+        let parts = pattern.into_iter().chain([message.channel.clone(), keep_alive(message.payload.clone(), message)]);
+        Ok(Some(Reply::Push([kind].into_iter().chain(parts.map(Reply::Bulk)).collect())))
+    }
+
+    /// Adds a message, unless `is_cancelled` is set. The flag is read under the queue's lock, so no message can arrive after the connection
+    /// has set the flag and emptied the queue.
+    ///
+    /// The connection cannot run while the messages of one round are added. The limits therefore apply only at the start of a round.
+    pub(crate) fn put(&self, entry: Entry, round: u64, is_cancelled: &AtomicBool) {
+        let mut queue = self.queue.lock();
+        if queue.has_gap || is_cancelled.load(Ordering::Relaxed) {
+            return;
+        }
+        let limit = MAILBOX_BYTES_MAX.min(self.budget.limit() / 2);
+        let is_slow = std::mem::replace(&mut queue.round, round) != round && (queue.bytes >= limit || queue.stalled_bytes >= limit / 2);
+        if is_slow || queue.meter.add(&self.budget, ENTRY_BYTES).is_err() {
+            drop(queue);
+            return self.fail();
+        }
+        queue.bytes += entry.1.share.bytes();
+        queue.stalled_bytes += entry.1.share.bytes();
+        queue.entries.push_back(entry);
+        self.filled.notify_one();
+    }
+
+    /// Drops all messages and makes the connection close.
+    pub(crate) fn fail(&self) {
+        *self.queue.lock() = Queue { has_gap: true, ..Queue::default() };
+        self.filled.notify_one();
+    }
+}

@@ -1,0 +1,43 @@
+//! Counts the memory of replies while they are built, and reserves it in the memory budget.
+
+use kvstore_service::{Budget, Reason, Reservation};
+
+use crate::{
+    error::{Failure, REPLY_TOO_LARGE},
+    limits::SEND_BYTES,
+};
+
+/// Small replies need no reservation, because they are copied into the socket's buffer at once. Larger ones are reserved in steps.
+#[derive(Default)]
+pub(crate) struct MemoryMeter {
+    bytes: usize,
+    share: Option<Reservation>,
+}
+
+impl MemoryMeter {
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Counts more bytes. If the budget is used up, the error is permanent for a reply that needs most of the budget, because a retry is
+    /// unlikely to help.
+    pub(crate) fn add(&mut self, budget: &Budget, bytes: usize) -> Result<(), Failure> {
+        let total = self.bytes.saturating_add(bytes);
+        if total > SEND_BYTES && total as u64 > self.share.as_ref().map_or(0, Reservation::bytes) {
+            let wanted = total.next_multiple_of(SEND_BYTES) as u64;
+            if !self.share.get_or_insert_with(|| budget.nothing()).set(wanted) {
+                return Err(if wanted > budget.limit() / 2 { REPLY_TOO_LARGE } else { Reason::MemoryFull.into() });
+            }
+        }
+        self.bytes = total;
+        Ok(())
+    }
+
+    /// Returns to an earlier count.
+    pub(crate) fn release_to(&mut self, bytes: usize) {
+        self.bytes = bytes.min(self.bytes);
+        if let Some(share) = &mut self.share {
+            let _ = share.set(share.bytes().min(self.bytes.next_multiple_of(SEND_BYTES) as u64));
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Published messages and stored keys are separate, although both use the prefix `pubsub:`.
+
+use serde_json::{Value, json};
+
+use super::wire::{Wire, begins, start};
+use crate::{
+    chromium::Browser,
+    data_browser::wait_for,
+    running::{Server, expect_exit, text},
+};
+
+fn get(server: &Server, path: &str) -> Value {
+    let response = server.http_get(&format!("/kv-store/v1/{path}"));
+    let body = response.get(response.find('{').expect("a body")..=response.rfind('}').expect("a body")).expect("a body");
+    serde_json::from_str(body).expect("JSON")
+}
+
+/// The given field of each element of a list in a response.
+fn column(response: &Value, list: &str, field: &str) -> Value {
+    response.get(list).and_then(Value::as_array).expect("a list").iter().filter_map(|element| element.get(field).cloned()).collect()
+}
+
+fn cursor(server: &Server) -> String {
+    get(server, "changes/").get("next_cursor").and_then(Value::as_str).expect("a cursor").to_owned()
+}
+
+#[test]
+fn a_key_under_the_prefix_is_an_ordinary_key() {
+    let (server, _dir) = start(&[]);
+    let (mut wire, mut subscriber) = (Wire::to(&server), Wire::to(&server));
+    subscriber.ask("PSUBSCRIBE *");
+    assert_eq!(wire.ask("SET pubsub:orders:0 precious"), "+OK");
+    assert_eq!(wire.ask("PUBLISH orders first"), ":1");
+    assert_eq!(wire.ask("GET pubsub:orders:0; TTL pubsub:orders:0"), "precious; :-1");
+    assert_eq!(wire.ask("HSET pubsub:config:db url private; INCR pubsub:a:count; PUBLISH orders second"), ":1; :1; :1");
+    assert_eq!(wire.ask("EXPIRE pubsub:a:count 900"), ":1");
+    assert_eq!(wire.ask("PUBLISH orders third"), ":1");
+    for payload in ["first", "second", "third"] {
+        assert_eq!(subscriber.next(), format!("[pmessage * orders {payload}]"));
+    }
+    assert_eq!(wire.ask("KEYS *; DBSIZE"), "[pubsub:a:count pubsub:config:db pubsub:orders:0]; :3");
+    assert_eq!(wire.ask("FLUSHALL; GET pubsub:config:db"), "+OK; nil");
+    assert_eq!(wire.eval("redis.call('PUBLISH', 'c', 1) return redis.call('KEYS', '*')"), "[]");
+    for command in ["SET pubsub:orders:0\u{fdd0} forged", "GET pubsub:orders:0\u{fdd0}"] {
+        begins(&wire.ask(command), "-NOPERM");
+    }
+}
+
+#[test]
+fn messages_are_not_in_listings_exports_or_the_unfiltered_feed() {
+    let (server, _dir) = start(&[]);
+    let (mut wire, start) = (Wire::to(&server), cursor(&server));
+    assert_eq!(wire.ask("MSET a 1 z 2"), "+OK");
+    // A message exists for one second, so each check has new ones.
+    let mut publish = || assert_eq!(wire.ask("PUBLISH news 1; PUBLISH news 2; PUBLISH other 3"), ":0; :0; :0");
+    for path in ["kv/", "kv/?limit=2", "kv/?delimiter=:", "kv/?preview=10"] {
+        publish();
+        let page = get(&server, path);
+        assert_eq!(column(&page, "results", "key"), json!(["a", "z"]), "{path}");
+        assert!(!page.to_string().contains("pubsub"), "{path}: {page}");
+    }
+    publish();
+    assert_eq!(get(&server, "kv/?count_only=true").get("count"), Some(&json!(2)));
+    publish();
+    assert_eq!(column(&get(&server, "changes/?initial=true"), "changes", "key"), json!(["a", "z"]));
+    publish();
+    let export = server.client(&["export"], b"");
+    assert!(export.status.success() && text(&export.stdout).contains(r#""z""#) && !text(&export.stdout).contains("pubsub"), "{export:?}");
+    assert_eq!(wire.ask("SET last 3"), "+OK");
+    assert_eq!(column(&get(&server, &format!("changes/?cursor={start}")), "changes", "key"), json!(["a", "z", "last"]));
+    assert_eq!(column(&get(&server, &format!("changes/?cursor={start}&prefix=pub")), "changes", "key"), json!([]));
+}
+
+#[test]
+fn http_clients_receive_and_publish_messages() {
+    let (server, _dir) = start(&[]);
+    let (mut wire, mut subscriber, start) = (Wire::to(&server), Wire::to(&server), cursor(&server));
+    subscriber.ask("SUBSCRIBE news");
+    assert_eq!(wire.ask("PUBLISH news hello"), ":1");
+    for prefix in ["pubsub:", "pubsub:news:"] {
+        let page = get(&server, &format!("changes/?cursor={start}&prefix={prefix}&limit=1"));
+        assert_eq!([column(&page, "changes", "key"), column(&page, "changes", "value")], [json!(["pubsub:news:0"]), json!(["hello"])]);
+    }
+    expect_exit(&server.client(&["put", "pubsub:news:1", "from HTTP"], b""), 0);
+    assert_eq!([subscriber.next(), subscriber.next()], ["[message news hello]", "[message news from HTTP]"]);
+}
+
+#[test]
+fn the_data_browser_shows_keys_under_the_prefix_but_no_messages() {
+    let (server, _dir) = start(&[]);
+    let (mut wire, browser) = (Wire::to(&server), Browser::start());
+    assert_eq!(wire.ask("SET pubsub:first 1"), "+OK");
+    browser.open(&format!("{}/kv-store/admin/#p=pubsub:", server.url));
+    wait_for(&browser, "first");
+    // A message would be visible for only a second, so the page records everything that it shows.
+    browser.run(
+        "new MutationObserver(() => window.shown += document.body.innerText).observe(document.body, { childList: true, subtree: true })",
+    );
+    assert_eq!(wire.ask("PUBLISH gossip 1; SET pubsub:second 2"), ":0; +OK");
+    browser.wait("the second key", "window.shown?.includes('second')");
+    assert_eq!(browser.run("return window.shown.includes('gossip')"), false);
+}

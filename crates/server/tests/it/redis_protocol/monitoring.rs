@@ -1,0 +1,56 @@
+//! The figures that monitoring tools read.
+
+use std::{
+    io::{BufRead, BufReader},
+    process::{Command, Stdio},
+};
+
+use super::wire::{Wire, port, start};
+use crate::running::{eventually, expect_exit, run};
+
+fn field(info: &str, name: &str) -> u64 {
+    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok());
+    value.ok_or_else(|| format!("no {name} in {info}")).expect("the field")
+}
+
+#[test]
+fn a_plain_info_counts_commands_and_estimates_keys() {
+    let (server, _dir) = start(&[]);
+    let mut wire = Wire::to(&server);
+    wire.ask("SET a 1; SET b 2 EX 9000; SET db3:c 3; GET a; HGET a f; PUBLISH news x");
+    let info = wire.ask("INFO");
+    let names = ["total_commands_processed", "total_connections_received", "total_error_replies", "blocked_clients"];
+    assert_eq!(names.map(|name| field(&info, name)), [6, 1, 1, 0]);
+    let keyspace = "# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0\r\ndb3:keys=1,expires=0,avg_ttl=0\r\n";
+    eventually("the keys are counted", || wire.ask("INFO").ends_with(keyspace));
+    wire.fill((0..25_000).map(|number| format!("many:{number}")));
+    eventually("the estimate follows", || wire.ask("INFO").contains("db0:keys=25002,"));
+}
+
+#[test]
+fn redis_cli_shows_statistics_and_the_largest_keys() {
+    let (server, _dir) = start(&[]);
+    let mut wire = Wire::to(&server);
+    assert_eq!(
+        wire.ask("SET small 1; SETRANGE large 99999 x; HSET hash f v; MEMORY USAGE small; MEMORY USAGE none"),
+        "+OK; :100000; :1; :54; nil"
+    );
+    let cli = |arguments: &[&str]| {
+        // Without a terminal, redis-cli would buffer its lines.
+        let mut command = Command::new("stdbuf");
+        command.args(["-oL", "redis-cli", "-h", "127.0.0.1", "-p", &port(&server).to_string()]).args(arguments);
+        command
+    };
+    let summary = expect_exit(&run(cli(&["--memkeys"]), b""), 0);
+    assert!(
+        summary.lines().any(|line| line.starts_with("Biggest string found") && line.contains("large") && line.contains("100053 bytes")),
+        "{summary}"
+    );
+
+    eventually("the keys are counted", || wire.ask("INFO").contains("db0:keys=3,"));
+    let mut stat = cli(&["--stat"]).stdout(Stdio::piped()).spawn().expect("redis-cli starts");
+    let line = BufReader::new(stat.stdout.take().expect("a pipe")).lines().nth(2);
+    stat.kill().and(stat.wait()).expect("redis-cli ends");
+    let line = line.expect("a line of figures").expect("text");
+    assert!(line.starts_with("3 ") && !line.contains('-'), "{line}");
+}

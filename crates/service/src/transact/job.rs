@@ -1,0 +1,133 @@
+//! A transaction on its way through the lock queue, and how the transactions of a group run one after another on a shared view.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_storage::Reason;
+use kvstore_types::{Key, WriteBatch};
+use tokio::time::Instant;
+
+use super::{
+    key_locks::{Locker, Pace},
+    view::{Usage, View},
+};
+use crate::{
+    Caller, ServiceError,
+    limits::{GROUP_TIME_MS_MAX, TRANSACTION_WAIT_MS_MAX},
+};
+
+/// How much of a key must be read before a transaction runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    /// It overwrites or deletes the key.
+    Nothing,
+    /// It asks for presence, type or expiry.
+    Header,
+    /// It asks for the value.
+    Value,
+}
+
+/// A transaction, as far as it is known before it runs.
+#[derive(Debug)]
+pub struct Transaction {
+    /// The session's caller.
+    pub caller: Arc<Caller>,
+    /// The keys that it locks, and that are read before it runs.
+    pub keys: Vec<(Key, Need)>,
+    /// An estimate of its work, in small operations. See [`View::is_heavy`].
+    pub steps: usize,
+    /// It may take long, list keys, or use keys that it did not declare, so it runs on a thread. It must fail once [`View::time_limit`]
+    /// has passed.
+    pub may_block: bool,
+    /// How often it is retried after a conflict on one of the keys that it used.
+    pub retries: u32,
+}
+
+/// A transaction's closure with the way back to its session.
+pub(super) trait Work: Send {
+    /// Runs the closure and keeps its result. `false`: its writes are to be undone.
+    fn run(&mut self, view: &mut View) -> bool;
+    /// Responds to the session. The response includes the last result if that was committed.
+    fn finish(self: Box<Self>, is_committed: Result<bool, ServiceError>);
+}
+
+pub(super) struct Job {
+    pub(super) id: u64,
+    pub(super) transaction: Transaction,
+    pub(super) work: Box<dyn Work>,
+    /// When the job stops waiting for locks, threads and retries.
+    pub(super) deadline: Instant,
+    /// The keys that its latest attempt used.
+    pub(super) usage: Usage,
+    pub(super) conflicts: u32,
+    /// It ran out of time in a group, so it runs in a group of one from now on.
+    is_slow: bool,
+}
+
+impl Job {
+    pub(super) fn new(id: u64, transaction: Transaction, work: Box<dyn Work>) -> Self {
+        let deadline = Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX);
+        Self { id, transaction, work, deadline, usage: Usage::default(), conflicts: 0, is_slow: false }
+    }
+}
+
+impl Locker for Job {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.transaction.keys.iter().map(|(key, _)| key)
+    }
+
+    fn pace(&self) -> Pace {
+        match (self.is_slow, self.transaction.may_block) {
+            (true, _) => Pace::Slow,
+            (false, true) => Pace::Unknown,
+            (false, false) => Pace::Fast,
+        }
+    }
+}
+
+/// The result of running each job of a group once.
+pub(super) struct Attempt {
+    /// The jobs whose results depend on the commit.
+    pub(super) jobs: Vec<Job>,
+    /// The jobs that did not finish within the group's time. They have no effect on the batch.
+    pub(super) postponed: Vec<Job>,
+    /// `None` if there is nothing to commit or validate.
+    pub(super) batch: Option<WriteBatch>,
+    /// Keys that changed while the jobs ran.
+    pub(super) torn: Vec<Key>,
+    /// A job reached the limit on keys, bytes or memory.
+    pub(super) is_full: bool,
+}
+
+impl Attempt {
+    /// Runs the jobs in order. A job that fails in the store or has waited too long gets its response immediately.
+    pub(super) fn run(mut view: View, all: Vec<Job>) -> Self {
+        // The group holds the locks of all its jobs, so one slow job would delay keys that it does not use.
+        let group_deadline = (all.len() > 1).then(|| Instant::now() + Duration::from_millis(GROUP_TIME_MS_MAX));
+        let (mut jobs, mut postponed) = (Vec::with_capacity(all.len()), Vec::new());
+        for mut job in all {
+            let time_limit = group_deadline.filter(|_| job.transaction.may_block);
+            let is_over = || time_limit.is_some_and(|limit| Instant::now() >= limit);
+            if Instant::now() > job.deadline {
+                job.work.finish(Err(Reason::WriteQueueTimeout.into()));
+                continue;
+            }
+            if is_over() && !(jobs.is_empty() && postponed.is_empty()) {
+                postponed.push(job);
+                continue;
+            }
+            view.begin_job(Arc::clone(&job.transaction.caller), time_limit.map(Instant::into_std));
+            let result = view.atomically(|view| (job.work.run(view) && view.failure.is_none()).then_some(()).ok_or(()));
+            job.usage = std::mem::take(&mut view.usage);
+            match view.failure.take() {
+                Some(error) => job.work.finish(Err(error)),
+                None if result.is_err() && is_over() => postponed.push(Job { is_slow: true, ..job }),
+                None => jobs.push(job),
+            }
+        }
+        Self { jobs, postponed, torn: std::mem::take(&mut view.torn), is_full: view.is_full, batch: view.into_batch() }
+    }
+}

@@ -1,0 +1,75 @@
+//! Thread pools for work that must not run on an async worker. Each kind of work has a separate limit, so that slow scripts, for example,
+//! cannot delay listings or large reads.
+
+use std::{num::NonZero, sync::Arc};
+
+use kvstore_storage::Reason;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout_at},
+};
+
+use crate::{
+    ServiceError,
+    limits::{HEAVY_READ_THREADS_MIN, TRANSACTION_THREADS},
+};
+
+/// The kind of a read that runs on a thread.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReadPool {
+    /// It computes briefly on large values that were already read.
+    Heavy,
+    /// It can take a long time, for example because it lists keys.
+    Listing,
+}
+
+pub(super) struct Threads {
+    /// Transactions that may block, such as scripts.
+    pub(super) blocking: Pool,
+    /// Other transactions on large values.
+    pub(super) heavy_writes: Pool,
+    pub(super) heavy_reads: Pool,
+    pub(super) listings: Pool,
+}
+
+impl Default for Threads {
+    fn default() -> Self {
+        let pool = |threads, on_timeout| Pool { permits: Arc::new(Semaphore::new(threads)), on_timeout };
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        Self {
+            blocking: pool(TRANSACTION_THREADS, Reason::WriteQueueTimeout),
+            heavy_writes: pool(TRANSACTION_THREADS, Reason::WriteQueueTimeout),
+            // These reads only use the CPU. More threads would not finish sooner, and each one needs memory.
+            heavy_reads: pool(cores.max(HEAVY_READ_THREADS_MIN), Reason::ReadQueueFull),
+            listings: pool(TRANSACTION_THREADS, Reason::ReadQueueFull),
+        }
+    }
+}
+
+pub(super) struct Pool {
+    permits: Arc<Semaphore>,
+    on_timeout: Reason,
+}
+
+impl Pool {
+    /// Waits until the deadline for a free thread.
+    pub(super) async fn acquire(&self, deadline: Instant) -> Result<Thread, ServiceError> {
+        let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;
+        Ok(Thread(permit.ok().and_then(Result::ok).ok_or(self.on_timeout)?))
+    }
+}
+
+pub(super) struct Thread(OwnedSemaphorePermit);
+
+impl Thread {
+    /// The thread counts against its pool until the work ends, even if this future is dropped earlier.
+    pub(super) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, ServiceError> {
+        let Self(permit) = self;
+        let running = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            work()
+        });
+        Ok(running.await.map_err(|error| Reason::StoreFailed.caused_by(error))?)
+    }
+}
