@@ -13,11 +13,12 @@ use std::{
 use bytes::Bytes;
 use kvstore_service::{Budget, Caller, Channel, Listener, Reservation, ServiceError, Session};
 use kvstore_types::{Entry, Revision};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use crate::{
+    deadline::Deadline,
     error::Failure,
     escape,
     glob::Glob,
@@ -29,6 +30,8 @@ const LISTEN_WAIT: Duration = Duration::from_millis(250);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long a message waits for memory before the slowest subscriber is disconnected.
 const MEMORY_WAIT: Duration = Duration::from_secs(2);
+/// If matching all patterns against a name can take more steps than this, it must neither hold the registry nor occupy an async worker.
+const INLINE_MATCH_STEPS_MAX: usize = 4 << 20;
 
 pub(crate) fn channel(name: &[u8]) -> Result<Channel, Failure> {
     let channel = (name.len() <= Channel::NAME_CHARS_MAX * 4).then(|| Channel::new(&escape::to_text(name))).flatten();
@@ -152,7 +155,13 @@ impl Channels {
     }
 
     /// Counts the subscriptions that will receive a message if its transaction commits.
-    pub(crate) fn count_receivers(&self, name: &[u8], channel: &Channel, counted: &mut Counted) -> usize {
+    pub(crate) fn count_receivers(
+        &self,
+        name: &[u8],
+        channel: &Channel,
+        counted: &mut Counted,
+        deadline: &Deadline,
+    ) -> Result<usize, Failure> {
         let will_receive = |subscription: &Arc<Subscription>| {
             // The token is taken before the check. Either the subscriber waits for the token, or the check sees that it is leaving.
             let token = subscription.publishers.token();
@@ -162,7 +171,7 @@ impl Channels {
             }
             is_open
         };
-        self.receivers(name, channel).into_iter().filter(will_receive).count()
+        Ok(self.receivers(name, channel, Some(deadline))?.into_iter().filter(will_receive).count())
     }
 
     /// Waits until the messages up to a log record are in their mailboxes.
@@ -171,11 +180,17 @@ impl Channels {
         let _ = self.delivered.subscribe().wait_for(|delivered| *delivered >= record).await;
     }
 
-    fn receivers(&self, name: &[u8], channel: &Channel) -> Vec<Arc<Subscription>> {
-        let registry = self.registry.lock();
-        let patterns = registry.patterns.iter().filter(|(pattern, _)| Glob::new(pattern).is_ok_and(|pattern| pattern.matches(name)));
-        let all = registry.channels.get(name).into_iter().chain(patterns.map(|(_, subscribers)| subscribers)).flat_map(HashMap::values);
-        all.filter(|subscription| subscription.caller.may_read(channel.permission_key())).cloned().collect()
+    fn receivers(&self, name: &[u8], channel: &Channel, deadline: Option<&Deadline>) -> Result<Vec<Arc<Subscription>>, Failure> {
+        let mut registry = self.registry.lock();
+        let patterns = if registry.patterns.keys().map(Bytes::len).sum::<usize>().saturating_mul(name.len()) <= INLINE_MATCH_STEPS_MAX {
+            matching(registry.patterns.keys(), name, deadline)?
+        } else {
+            let all: Vec<Bytes> = registry.patterns.keys().cloned().collect();
+            MutexGuard::unlocked(&mut registry, || tokio::task::block_in_place(|| matching(all.iter(), name, deadline)))?
+        };
+        let by_pattern = patterns.iter().filter_map(|pattern| registry.patterns.get(pattern));
+        let all = registry.channels.get(name).into_iter().chain(by_pattern).flat_map(HashMap::values);
+        Ok(all.filter(|subscription| subscription.caller.may_read(channel.permission_key())).cloned().collect())
     }
 
     /// Delivers messages until no subscriber is left, or until the change feed fails with an error that is not retryable, as it does
@@ -221,7 +236,7 @@ impl Channels {
 
     async fn deliver(&self, channel: &Channel, entry: &Entry, round: u64) {
         let (name, payload) = (Bytes::from(escape::to_bytes(channel.name())), entry.value.as_deref().unwrap_or_default());
-        let mut receivers = self.receivers(&name, channel);
+        let mut receivers = self.receivers(&name, channel, None).unwrap_or_default();
         receivers.retain(|subscription| entry.header.revision > subscription.since);
         if receivers.is_empty() {
             return;
@@ -253,4 +268,16 @@ impl Channels {
             }
         }
     }
+}
+
+/// The patterns that match a channel's name. It can fail only if there is a deadline.
+fn matching<'a>(patterns: impl Iterator<Item = &'a Bytes>, name: &[u8], deadline: Option<&Deadline>) -> Result<Vec<Bytes>, Failure> {
+    let mut found = Vec::new();
+    for pattern in patterns {
+        let glob = Glob::new(pattern)?;
+        if deadline.map_or_else(|| Ok(glob.matches(name)), |deadline| glob.matches_before(name, deadline))? {
+            found.push(pattern.clone());
+        }
+    }
+    Ok(found)
 }

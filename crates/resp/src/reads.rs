@@ -23,8 +23,8 @@ use crate::{
 
 /// The memory of one parsed argument.
 const ARGUMENT_BYTES: usize = size_of::<Bytes>() + size_of::<std::ops::Range<usize>>();
-/// An `HSCAN` with more steps than this has a pattern that can take very long to match.
-const HSCAN_STEPS_MAX: usize = 128;
+/// A longer pattern can take very long to match against a large hash.
+const SHORT_PATTERN_BYTES_MAX: usize = 64;
 
 impl Connection<'_> {
     /// GETs, whose values are copied into the socket's buffer as they are found.
@@ -155,7 +155,8 @@ impl Connection<'_> {
 fn pool_for(calls: &[Call], view: &View) -> Option<ReadPool> {
     let can_be_slow = |call: &Call| match call.spec.name {
         "info" => KeyCounts::of(&call.arguments) == KeyCounts::Exact,
-        "hscan" => call.steps() > HSCAN_STEPS_MAX,
+        "hscan" => call.arguments.iter().skip(2).any(|pattern| pattern.len() > SHORT_PATTERN_BYTES_MAX),
+        "pubsub" => call.arguments.first().is_some_and(|subcommand| subcommand.eq_ignore_ascii_case(b"channels")),
         _ => call.spec.kind == Kind::Listing,
     };
     if calls.iter().any(can_be_slow) {

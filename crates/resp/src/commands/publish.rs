@@ -18,7 +18,7 @@ pub(super) fn publish(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
     }
     let channel = channel(name)?;
     context.view.publish(&channel, message.clone())?;
-    Ok(Reply::count(context.node.channels.count_receivers(name, &channel, &mut context.state.counted)))
+    Ok(Reply::count(context.node.channels.count_receivers(name, &channel, &mut context.state.counted, context.deadline)?))
 }
 
 pub(super) fn pubsub(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -28,8 +28,13 @@ pub(super) fn pubsub(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     Ok(match (word(subcommand).as_str(), arguments) {
         ("channels", [] | [_]) => {
             let pattern = arguments.first().map_or(Ok(Glob::ALL), |pattern| Glob::new(pattern))?;
-            let names = channels.names(Topic::Channel).into_iter();
-            Reply::Array(names.filter(|name| pattern.matches(name) && may_see(name)).map(Reply::Bulk).collect())
+            let mut found = Vec::new();
+            for name in channels.names(Topic::Channel) {
+                if may_see(&name) && pattern.matches_before(&name, context.deadline)? {
+                    found.push(Reply::Bulk(name));
+                }
+            }
+            Reply::Array(found)
         }
         ("numsub", names) => {
             let count = |name: &Bytes| Reply::count(if may_see(name) { channels.subscribers(name) } else { 0 });

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use super::wire::{Wire, encode, start, words};
+use super::wire::{TOO_LONG, Wire, encode, script, start, words};
 
 #[test]
 fn subscribers_get_what_is_published_after_they_came_in_its_order() {
@@ -82,4 +82,20 @@ fn a_large_batch_of_messages_reaches_a_subscriber_that_reads() {
     for _ in 0..200 {
         assert!(subscriber.next() == format!("[message c {payload}]"));
     }
+}
+
+/// Matching these patterns against the channel takes many seconds.
+#[test]
+fn matching_many_long_patterns_stops_at_the_deadline_and_delays_no_other_client() {
+    let (server, _dir) = start(&[]);
+    let (mut publisher, mut subscriber, mut other) = (Wire::to(&server), Wire::to(&server), Wire::to(&server));
+    let patterns: String = (0..10_000).map(|number| format!(" *[{number:01000}]")).collect();
+    subscriber.ask(&format!("PSUBSCRIBE{patterns}"));
+    let publish = format!("for i = 1, 100 do redis.call('PUBLISH', '{}', 1) end", "🔑".repeat(242));
+    publisher.send(&encode(&[script(&publish, &[])])).expect("sent");
+    for _ in 0..20 {
+        assert_eq!(other.ask("PUBSUB NUMPAT"), ":10000");
+    }
+    assert!(!publisher.has_reply(), "the other client was served only after the script had ended");
+    assert_eq!(publisher.next(), TOO_LONG);
 }
