@@ -20,6 +20,7 @@ mod links;
 mod load;
 mod manage_tokens;
 mod members;
+mod messages;
 mod nodes;
 mod patch_value;
 mod put_value;
@@ -56,6 +57,7 @@ pub use kvstore_storage::{
     ArchiveHealth, Budget, ClusterStatus, Held, MemberRole, MemberStatus, MembershipChange, Reason, Refusal, RefusalClass, Reservation,
     Shortage, Status, Store, StoreError, StoreState,
 };
+pub use messages::Channel;
 pub use nodes::{NodeState, OtherNodes};
 pub use patch_value::{PatchAnswer, PatchValue};
 pub use put_value::{PutAnswer, PutValue};
@@ -70,5 +72,5 @@ pub use scheduled_backups::BackupSchedule;
 pub use service::{Limits, Service};
 pub use session::{Demand, Pause, Session};
 pub use tokens::{Tokens, Unauthenticated};
-pub use transact::{Content, Need, Transaction, Transactions, View, ViewError};
+pub use transact::{Content, Need, ReadPool, Transaction, Transactions, View, ViewError};
 pub use uploads::Upload;
