@@ -72,8 +72,8 @@ torture-cluster: tools ## Failovers, and rounds of faults, of clusters of three 
 	cargo build --locked -p kvstore --features mutants --target-dir $(BIN)/../mutants
 	$(BIN)/kvstore-torture cluster-mutants --binary $(BIN)/../mutants/debug/kvstore
 
-# FROM names the commit to upgrade from; the default is the first with clusters.
-FROM ?= 6737fe5
+# FROM names the commit to upgrade from; the default is the last release.
+FROM ?= 3701b02
 test-upgrade: deps-test ## A cluster of an earlier commit is upgraded node by node, under writes
 	rm -rf $(BIN)/../earlier/tree && mkdir -p $(BIN)/../earlier/tree && git archive $(FROM) | tar -x -C $(BIN)/../earlier/tree
 	cd $(BIN)/../earlier/tree && CARGO_TARGET_DIR=../target $(MAKE) build

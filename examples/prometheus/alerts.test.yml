@@ -183,6 +183,21 @@ tests:
               summary: "The leader of kvstore changes again and again"
               description: "Look for a slow disk, lost packets, or a node without enough processor time."
 
+  - name: a diverged node alerts at once
+    interval: 1m
+    input_series:
+      - series: 'kvstore_cluster_diverged{job="kvstore", instance="n1"}'
+        values: 0 0 1
+    alert_rule_test:
+      - { eval_time: 1m, alertname: KvstoreNodeDiverged }
+      - eval_time: 2m
+        alertname: KvstoreNodeDiverged
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1 }
+            exp_annotations:
+              summary: "n1 has diverged from its cluster, and acknowledged writes may be missing"
+              description: "Keep its data directory, and follow the procedure for the divergence alarm in docs/cluster.md."
+
   - name: one slow sync is silent, a slow disk is not
     interval: 1m
     input_series:

@@ -133,6 +133,12 @@ groups:
           summary: "The next failure of a node stops the writes of {{ $labels.job }}"
           description: "`kvstore cluster status` names the node that is missing, and why."
 
+      - alert: KvstoreNodeDiverged
+        expr: kvstore_cluster_diverged == 1
+        annotations:
+          summary: "{{ $labels.instance }} has diverged from its cluster, and acknowledged writes may be missing"
+          description: "Keep its data directory, and follow the procedure for the divergence alarm in docs/cluster.md."
+
       - alert: KvstoreNodeUnreachable
         # By the leader's view, so that one lost node is one alert.
         expr: kvstore_cluster_node_reachable == 0 and on (job, instance) kvstore_cluster_is_leader == 1

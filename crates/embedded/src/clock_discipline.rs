@@ -22,8 +22,6 @@ pub(crate) const SAVED: &str = "clock";
 
 const MICROS: i64 = 1_000_000;
 const DOUBT: i64 = CLOCK_DOUBT_SECONDS as i64 * MICROS;
-/// An entry written for a minute lives as long on all machines, within a hundredth.
-const APPROACHED_BY: i64 = 100;
 const TRIAL: i64 = CLOCK_TRIAL_SECONDS as i64 * MICROS;
 
 /// What is kept beside the data.
@@ -52,15 +50,6 @@ impl ClockRecord {
     }
 }
 
-/// What the clock's count is at a start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Counted {
-    /// Nothing: nobody counted while the store was off.
-    Nothing,
-    /// Store time, as the leader before counted it.
-    StoreTime,
-}
-
 /// What a look at the clock asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -80,8 +69,6 @@ pub(crate) struct ClockDiscipline {
     /// What the clock had counted to at the last look.
     looked: Timestamp,
     jump_is_told: bool,
-    /// Another machine's clock was followed until now, and this one is approached bit by bit.
-    approaches: bool,
 }
 
 struct Trial {
@@ -104,12 +91,8 @@ const fn moved(time: Timestamp, micros: i64) -> Timestamp {
 impl ClockDiscipline {
     /// Judges the clock at a start. Says at which time store time begins: before the last stamp only if a clock that was on trial turned
     /// out to be wrong.
-    pub(crate) fn start(clock: Arc<dyn Clock>, last: Position, saved: ClockRecord, counted: Counted) -> (Self, Timestamp) {
-        let (machine, reached) = match counted {
-            Counted::Nothing => (clock.wall(), last.stamp),
-            Counted::StoreTime => (clock.now(), clock.now().max(last.stamp)),
-        };
-        let certain = saved.certain.unwrap_or(reached);
+    pub(crate) fn start(clock: Arc<dyn Clock>, last: Position, saved: ClockRecord) -> (Self, Timestamp) {
+        let (machine, certain) = (clock.wall(), saved.certain.unwrap_or(last.stamp));
         let was_wrong = saved.certain.is_some() && micros_between(machine, last.stamp) > DOUBT;
         let time = machine.max(if was_wrong { certain } else { last.stamp });
         clock.correct(micros_between(clock.now(), time));
@@ -130,8 +113,7 @@ impl ClockDiscipline {
                 "much time has passed since the last write, if the system clock is right: what expired meanwhile is hidden, and removed in an hour"
             );
         }
-        let approaches = counted == Counted::StoreTime;
-        (Self { looked: clock.now(), clock, trial, latest, jump_is_told: false, approaches }, time)
+        (Self { looked: clock.now(), clock, trial, latest, jump_is_told: false }, time)
     }
 
     pub(crate) fn saved(&self) -> ClockRecord {
@@ -164,9 +146,7 @@ impl ClockDiscipline {
         if ahead > 0 {
             self.clock.correct(-ahead.min(elapsed / 2).min(MICROS / 2));
         } else if !is_jump {
-            let step = if self.approaches { (elapsed / APPROACHED_BY).min(-ahead) } else { -ahead };
-            self.approaches &= step < -ahead;
-            self.clock.correct(step);
+            self.clock.correct(-ahead);
         }
     }
 

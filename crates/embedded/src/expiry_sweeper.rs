@@ -43,7 +43,7 @@ impl ExpirySweeper {
         engine: &Arc<E>,
         committer: &Arc<Committer>,
         time: &Arc<StoreTime>,
-        discipline: ClockDiscipline,
+        discipline: Option<ClockDiscipline>,
         every: Option<Duration>,
     ) -> std::io::Result<Self> {
         let signal = Arc::new(StopSignal::default());
@@ -72,7 +72,7 @@ struct SweeperThread<E> {
     committer: Weak<Committer>,
     time: Arc<StoreTime>,
     signal: Arc<StopSignal>,
-    discipline: ClockDiscipline,
+    discipline: Option<ClockDiscipline>,
     /// The last expired entry that was seen.
     last: Option<ExpiredEntry>,
     started_over: Instant,
@@ -83,7 +83,7 @@ impl<E: Engine> SweeperThread<E> {
         engine: &Arc<E>,
         committer: &Arc<Committer>,
         time: &Arc<StoreTime>,
-        discipline: ClockDiscipline,
+        discipline: Option<ClockDiscipline>,
         signal: Arc<StopSignal>,
     ) -> Self {
         let (engine, committer, time) = (Arc::downgrade(engine), Arc::downgrade(committer), Arc::clone(time));
@@ -138,8 +138,8 @@ impl<E: Engine> SweeperThread<E> {
         if let Some(last) = due.last() {
             self.last = Some(last.clone());
         }
-        due.retain(|due| self.discipline.may_remove(due));
-        let certain = self.discipline.certain(now);
+        due.retain(|due| self.discipline.as_ref().is_none_or(|discipline| discipline.may_remove(due)));
+        let certain = self.discipline.as_ref().map_or(now, |discipline| discipline.certain(now));
         let time = Arc::clone(&self.time);
         let reclaimed = self.in_turn(&committer, move || {
             let reclaimed = engine.reclaim(&due, certain, now)?;
@@ -154,8 +154,8 @@ impl<E: Engine> SweeperThread<E> {
 
     /// Corrects store time, and keeps what has to be known at the next start.
     fn follow_clock(&mut self) -> Option<()> {
-        let verdict = self.discipline.look();
-        let to = match verdict {
+        let Some(discipline) = &mut self.discipline else { return Some(()) };
+        let to = match discipline.look() {
             Verdict::Kept => return Some(()),
             Verdict::Trusted => None,
             Verdict::TurnBack(to) => Some(to),
@@ -163,10 +163,10 @@ impl<E: Engine> SweeperThread<E> {
         let (engine, committer) = (self.engine.upgrade()?, self.committer.upgrade()?);
         let last = engine.position().stamp;
         if let Some(to) = to {
-            self.discipline.turn_back(to, last);
+            discipline.turn_back(to, last);
         }
         self.last = None;
-        let (time, saved) = (Arc::clone(&self.time), self.discipline.saved().encode());
+        let (time, saved) = (Arc::clone(&self.time), discipline.saved().encode());
         let done = self.in_turn(&committer, move || {
             let last = engine.position().stamp;
             engine.set_stamp(to.map_or(last, |to| to.min(last)), &[(SAVED, &saved)])?;

@@ -44,14 +44,14 @@ pub use engine::{
     Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts, RoleOfNode, WriteAvailability,
 };
 pub use from_archive::ArchiveRestore;
-pub use limits::CHECK_MEMORY_MB;
+pub use limits::{CHECK_MEMORY_MB, ELECTION_TIMEOUT_MS_DEFAULT};
 pub use log::change_feed::ChangeFeed;
 #[cfg(feature = "mutants")]
 pub use mutant::mutate;
 pub use open::{
     DATA_FORMAT, Restored, archive_names, archive_place, begin_cluster, begin_restore, check_database, check_embedded, holds_store,
-    identify, last_write, open_cluster, open_embedded, open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_within,
-    read_position, recover_cluster, restore_embedded, trims_at_once,
+    identify, last_write, open_cluster, open_cluster_with_timeout, open_embedded, open_embedded_on, open_engine, open_memory,
+    open_memory_engine, open_memory_within, read_position, recover_cluster, restore_embedded, trims_at_once,
 };
 pub use tables::{ReadMode, Span, Table, Tables};
 pub use write_back::write_set::WriteSet;

@@ -9,8 +9,8 @@ pub const CHECK_MEMORY_MB: u64 = 256;
 pub(crate) const LOG_BYTES_MAX: u64 = 64 << 20;
 /// How long a group may be under way before the node says that it takes no writes.
 pub(crate) const WRITE_STALL_SECONDS: u64 = 30;
-/// How long a request waits for a leader of the cluster.
-pub(crate) const LEADER_WAIT_MS_MAX: u64 = 3_000;
+/// The default election timeout of a cluster.
+pub const ELECTION_TIMEOUT_MS_DEFAULT: u64 = 1_000;
 /// How long a stopping node waits for a group that is under way, once nobody waits for its outcome.
 pub(crate) const CLOSE_MS_MAX: u64 = 5_000;
 /// Slots of the table in which the committer finds whether a key changed since its header was loaded, 8 bytes each. Batches that wait

@@ -7,7 +7,7 @@ use kvstore_types::{FeedCursor, Timestamp};
 
 use crate::{
     cluster::{
-        Accept, ClusterStore, LOG_ENDS, Membership, Parts, Proposals, QuorumLog, RAFT, RaftLog, Replica, StateMachine, alone, catch_up,
+        Accept, ClusterStore, Membership, Parts, Proposals, QuorumLog, RAFT, RaftLog, Replica, StateMachine, Timing, alone, catch_up,
         entry_id, is_half_recovered, node_id, own_url, settle_alone,
     },
     config::EmbeddedConfig,
@@ -18,6 +18,7 @@ use crate::{
     durable::{DurableEngine, LogOf, read_only},
     engine::Engine,
     from_archive::ArchiveRestore,
+    limits::ELECTION_TIMEOUT_MS_DEFAULT,
     log::{
         archive_hold,
         change_feed::ChangeFeed,
@@ -55,13 +56,25 @@ pub fn open_embedded_on<T: Tables>(config: &EmbeddedConfig, clock: Arc<dyn Clock
 /// # Errors
 /// See [`OpenError`].
 pub fn open_cluster(config: &EmbeddedConfig, clock: Arc<dyn Clock>, membership: Membership) -> Result<(Arc<dyn Store>, Accept), OpenError> {
+    open_cluster_with_timeout(config, clock, membership, Duration::from_millis(ELECTION_TIMEOUT_MS_DEFAULT))
+}
+
+/// Like [`open_cluster`], but with another election timeout.
+///
+/// # Errors
+/// See [`OpenError`].
+pub fn open_cluster_with_timeout(
+    config: &EmbeddedConfig,
+    clock: Arc<dyn Clock>,
+    membership: Membership,
+    election_timeout: Duration,
+) -> Result<(Arc<dyn Store>, Accept), OpenError> {
     if config.data_dir.join(mark::ACCEPT).exists() {
         tracing::warn!(
             "ACCEPT_LOSS is for a single node and changes nothing here: a node of a cluster that lost something has to be replaced"
         );
     }
-    let root = config.data_dir.clone();
-    let predecessor = data_dir::set_aside::carry_out(&root, &[RAFT, LOG_ENDS])?;
+    let (root, timing) = (config.data_dir.clone(), Timing { election: election_timeout });
     let (engine, Opened { log, raft_log, proposals, applied, begins }) = open_member(config, MissingLog::Refuse)?;
     let id = node_id(engine.id())?;
     if is_half_recovered(&engine, id) {
@@ -73,7 +86,7 @@ pub fn open_cluster(config: &EmbeddedConfig, clock: Arc<dyn Clock>, membership: 
         Some(_) => return Err(log_is_missing(&config.data_dir)),
         None => {}
     }
-    let parts = Parts { id, engine: Arc::new(engine), log, raft_log, proposals, budget: config.budget.clone(), root, predecessor };
+    let parts = Parts { id, engine: Arc::new(engine), log, proposals, budget: config.budget.clone(), root, timing };
     let started = ClusterStore::start(parts, membership, clock, config.reclaim_every);
     let (store, accept) = started.map_err(|error| error.downcast().unwrap_or_else(|error| OpenError::Other(error.to_string())))?;
     Ok((store, accept))
@@ -160,7 +173,7 @@ pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(),
     let other = |error: EngineError| OpenError::Other(error.to_string());
     let (engine, id) = (Arc::new(engine), data_dir::new_id().map_err(|error| OpenError::Other(error.to_string()))?);
     let replica: Arc<dyn Replica> = Arc::clone(&engine) as _;
-    let state = StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), proposals, raft_log.passed_over()).map_err(other)?;
+    let state = StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), proposals).map_err(other)?;
     catch_up(&*replica, &raft_log, &state, u64::MAX)?;
     let url = url.map(str::to_owned).or_else(|| own_url(&state, before));
     let url = url.ok_or_else(|| OpenError::Other("it was never a part of a cluster".into()))?;

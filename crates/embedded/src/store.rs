@@ -11,10 +11,10 @@ use kvstore_types::{
 use tokio::time::timeout;
 
 use crate::{
-    clock_discipline::Counted,
     engine::Engine,
     limits::CLOSE_MS_MAX,
     reads::Reads,
+    store_time::StoreTime,
     write_state::{WriteState, write_state},
     writer::Writer,
 };
@@ -29,7 +29,8 @@ impl<E: Engine> Embedded<E> {
     /// Starts the committer and, if `reclaim_every` is set, the expiry sweeper that deletes expired entries.
     pub(crate) fn start(engine: E, clock: Arc<dyn Clock>, reclaim_every: Option<Duration>) -> std::io::Result<Arc<Self>> {
         let engine = Arc::new(engine);
-        let writer = Writer::start(&engine, clock, Counted::Nothing, reclaim_every)?;
+        let (time, discipline) = StoreTime::start(&*engine, clock).map_err(std::io::Error::other)?;
+        let writer = Writer::start(&engine, time, Some(discipline), reclaim_every)?;
         Ok(Arc::new(Self { reads: Reads::start(Arc::clone(&engine))?, engine, writer }))
     }
 }

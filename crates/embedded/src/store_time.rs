@@ -14,7 +14,7 @@ use kvstore_storage::{Clock, EngineError};
 use kvstore_types::Timestamp;
 
 use crate::{
-    clock_discipline::{ClockDiscipline, ClockRecord, Counted, SAVED},
+    clock_discipline::{ClockDiscipline, ClockRecord, SAVED},
     engine::{Engine, WriteAvailability},
 };
 
@@ -37,10 +37,10 @@ const fn unpacked(seen: i64) -> Timestamp {
 
 impl StoreTime {
     /// Begins where the last write and the clock say.
-    pub(crate) fn start<E: Engine>(engine: &E, clock: Arc<dyn Clock>, counted: Counted) -> Result<(Self, ClockDiscipline), EngineError> {
+    pub(crate) fn start<E: Engine>(engine: &E, clock: Arc<dyn Clock>) -> Result<(Self, ClockDiscipline), EngineError> {
         let last = engine.position();
         let saved = engine.meta(SAVED)?.map(|bytes| ClockRecord::decode(&bytes)).transpose()?.unwrap_or_default();
-        let (discipline, begins) = ClockDiscipline::start(Arc::clone(&clock), last, saved, counted);
+        let (discipline, begins) = ClockDiscipline::start(Arc::clone(&clock), last, saved);
         let stamp = last.stamp.min(begins);
         if discipline.saved() != saved && engine.room() != WriteAvailability::Damaged {
             match engine.set_stamp(stamp, &[(SAVED, &discipline.saved().encode())]) {

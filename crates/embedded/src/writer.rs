@@ -3,11 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{Clock, Reason, StoreError};
+use kvstore_storage::{Reason, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 
 use crate::{
-    clock_discipline::Counted,
+    clock_discipline::ClockDiscipline,
     commit::committer::Committer,
     engine::{Engine, Proposal, WriteAvailability},
     expiry_sweeper::ExpirySweeper,
@@ -25,14 +25,14 @@ pub(crate) struct Writer<E: Engine> {
 }
 
 impl<E: Engine> Writer<E> {
-    /// Starts the committer and, if `reclaim_every` is set, the expiry sweeper that deletes expired entries.
+    /// Starts the committer and, if `reclaim_every` is set, the expiry sweeper that deletes expired entries. A cluster passes no `discipline`,
+    /// because it corrects its clock itself.
     pub(crate) fn start(
         engine: &Arc<E>,
-        clock: Arc<dyn Clock>,
-        counted: Counted,
+        time: StoreTime,
+        discipline: Option<ClockDiscipline>,
         reclaim_every: Option<Duration>,
     ) -> std::io::Result<Self> {
-        let (time, discipline) = StoreTime::start(&**engine, clock, counted).map_err(std::io::Error::other)?;
         let time = Arc::new(time);
         let committer = Arc::new(Committer::start(Arc::clone(engine), Arc::clone(&time))?);
         let expiry_sweeper = ExpirySweeper::start(engine, &committer, &time, discipline, reclaim_every)?;

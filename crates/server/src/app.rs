@@ -11,7 +11,7 @@ use std::{
 use anyhow::Context;
 use kvstore_api::{ApiOptions, App, ConnectionLimit, ServeOptions, TakeLink};
 use kvstore_archive::Archiver;
-use kvstore_embedded::{ChangesKept, EmbeddedConfig, Membership, open_cluster, open_embedded};
+use kvstore_embedded::{ChangesKept, EmbeddedConfig, Membership, open_cluster_with_timeout, open_embedded};
 use kvstore_service::{Limits, Service};
 use kvstore_storage::{Budget, MemoryPlan, Store, StoreError, SystemClock};
 use kvstore_types::{Consistency, limits::ARCHIVE_HOLD_BYTES_MAX};
@@ -202,10 +202,14 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
                 release(store, &settings.data_dir).await;
                 return Ok(Ended::Reopen(address, redis));
             }
-            tracing::error!(reason, "the store failed; the process exits, since what the failed write left behind is not known. Check the disk, then start again");
+            let corruption = cluster::corruption(&*store, &reason);
+            if corruption.is_none() {
+                tracing::error!(reason, "the store failed; the process exits, since what the failed write left behind is not known. Check the disk, then start again");
+            }
             // Those who wait are told that their outcome is unknown, if they take the answer now.
             let _ = tokio::join!(tokio::time::timeout(FAILED_DRAIN, serving), finish(&mut archiver, FAILED_DRAIN));
-            Err(Fatal::new(Exit::StoreFailed, format!("the store failed: {reason}; check the disk, then start again")).into())
+            let failure = || Fatal::new(Exit::StoreFailed, format!("the store failed: {reason}; check the disk, then start again"));
+            Err(corruption.unwrap_or_else(failure).into())
         }
     }
 }
@@ -317,8 +321,10 @@ async fn open_data_dir(
         ..EmbeddedConfig::new(&settings.data_dir)
     };
     let clock = Arc::new(SystemClock::default());
+    let election_timeout = Duration::from_millis(settings.election_timeout_ms);
     let opened = tokio::task::spawn_blocking(move || match membership {
-        Some(membership) => open_cluster(&config, clock, membership).map(|(store, accept)| (store, Some(cluster::take_links(accept)))),
+        Some(membership) => open_cluster_with_timeout(&config, clock, membership, election_timeout)
+            .map(|(store, accept)| (store, Some(cluster::take_links(accept)))),
         None => open_embedded(&config, clock).map(|store| (store, None)),
     });
     Ok(opened.await.context("opening the store broke off")?.map_err(Fatal::from)?)

@@ -5,9 +5,10 @@ use std::{collections::HashMap, io, sync::Arc};
 use kvstore_api::TakeLink;
 use kvstore_client::{Client, ClientOptions, Upgraded};
 use kvstore_embedded::{Accept, BoxStream, Connect, Membership};
+use kvstore_storage::{Store, StoreState};
 use parking_lot::Mutex;
 
-use crate::{settings::Settings, tls::Encryption};
+use crate::{error::Fatal, exit::Exit, settings::Settings, tls::Encryption};
 
 /// What the settings say of the cluster that this node is to be a part of, if it is. `objection`: a reason not to form a new one.
 pub(crate) fn membership(
@@ -28,6 +29,18 @@ pub(crate) fn membership(
     }
     let objection = weak_secret.or(objection);
     Ok(Some(Membership { nodes, secret, secret_also, objection, listener_problem: certificate.map(Encryption::expiry), connect }))
+}
+
+/// The error to exit with if a cluster node failed because its data is corrupt. A restart would fail in the same way.
+pub(crate) fn corruption(store: &dyn Store, reason: &str) -> Option<Fatal> {
+    let status = store.status();
+    let id = status.cluster.filter(|_| status.state == StoreState::Damaged)?.nodes.first()?.id;
+    let message = format!(
+        "this node's data is corrupt: {reason}. Check the disk. If the other nodes serve, move this node's data directory away, start the node \
+         with an empty one, and run `kvstore cluster replace {id:016x} URL`"
+    );
+    tracing::error!(reason, "this node exits because its data is corrupt; replace it with `kvstore cluster replace`");
+    Some(Fatal::new(Exit::Damaged, message))
 }
 
 /// A client for each other node. Making one reads the certificates of all trusted authorities.

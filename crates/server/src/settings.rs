@@ -160,6 +160,11 @@ pub(crate) struct Settings {
     #[arg(long, env = "KVSTORE_CLUSTER_SECRET_ALSO", value_name = "SECRET", hide_env_values = true)]
     pub(crate) cluster_secret_also: Option<String>,
 
+    /// How long a cluster node waits for its leader before it starts an election, in milliseconds. Use the same value on all nodes: at least
+    /// five times their round-trip time and twice the time of a disk sync
+    #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT_MS", value_name = "MS", default_value_t = kvstore_embedded::ELECTION_TIMEOUT_MS_DEFAULT)]
+    pub(crate) election_timeout_ms: u64,
+
     /// The memory budget of caches, write buffers and requests in flight, in MiB; or with a unit, as 512M or 2G
     #[arg(long, env = "KVSTORE_MEMORY_MB", value_name = "MIB", default_value_t = limits::MEMORY_MB_DEFAULT, value_parser = parse_mib)]
     pub(crate) memory_mb: u64,
@@ -295,6 +300,8 @@ impl Settings {
         ensure!(self.free_space_floor_mb <= 1 << 30, "free_space_floor_mb is {}; it is counted in MiB", self.free_space_floor_mb);
         ensure!(self.changes_kept_mb <= 1 << 30, "changes_kept_mb is {}; it is counted in MiB", self.changes_kept_mb);
         ensure!(self.changes_kept_hours <= 1 << 20, "changes_kept_hours is {}; give fewer than a hundred years", self.changes_kept_hours);
+        let election = self.election_timeout_ms;
+        ensure!((100..=60_000).contains(&election), "election_timeout_ms is {election}; use a value from 100 to 60000 milliseconds");
         self.check_token()?;
         let exposed = [self.listen].into_iter().chain(self.redis_listen).find(|address| !address.ip().is_loopback());
         if let Some(address) = exposed.filter(|_| self.token.is_none() && !self.insecure_no_auth) {

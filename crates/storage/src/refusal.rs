@@ -61,6 +61,7 @@ reasons! {
     LeaderUnreachable   "leader_unreachable"   Unavailable "this node gets no answer from the cluster's leader"
     NodeBehind          "node_behind"          Unavailable "this node has not caught up with the cluster; use another node"
     NodeRemoved         "node_removed"         Unavailable "this node was removed from its cluster; use another node"
+    NodeDiverged        "node_diverged"        Unavailable "this node has diverged from its cluster and waits for an operator; use another node"
     LeaderOutdated      "leader_outdated"      Unavailable "the cluster's leader can't do this until it is upgraded"
     Unspecified         "unspecified"          Overloaded  "the cluster's leader has another version, and gave no reason that is known here"
 }
@@ -93,10 +94,14 @@ impl From<Reason> for Refusal {
 }
 
 impl Refusal {
-    /// Whether the same request may succeed later and repeating it is safe.
+    /// Whether the same request may succeed later on this node and repeating it is safe.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        !matches!((self.class, self.reason), (RefusalClass::NoSpace | RefusalClass::OutcomeUnknown, _) | (_, Reason::DataDamaged))
+        !matches!(
+            (self.class, self.reason),
+            (RefusalClass::NoSpace | RefusalClass::OutcomeUnknown, _)
+                | (_, Reason::DataDamaged | Reason::NodeRemoved | Reason::NodeDiverged)
+        )
     }
 
     /// The message for the client: what happened, and what to do.

@@ -3,7 +3,7 @@
 //! What a link does is a state that all its connections follow at once, those that are open and those to come. It knows bytes alone.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     net::{IpAddr, Ipv4Addr, TcpListener as StdListener},
     sync::{
         Arc,
@@ -21,6 +21,7 @@ use tokio::{
     },
     runtime::Runtime,
     sync::watch,
+    time::{Instant, sleep_until},
 };
 
 /// Which way bytes go.
@@ -40,6 +41,8 @@ pub enum Flow {
     Pass,
     /// Each piece passes after this long.
     Delay(Duration),
+    /// They arrive this much later, without reducing the throughput.
+    Latency(Duration),
     /// They wait until this changes: as behind a link that drops every packet, until it is well again.
     Hold,
     /// The next ones are swallowed, and their connection is cut. To the client: the server has done its work, and the answer is lost.
@@ -76,6 +79,8 @@ pub struct Proxy {
 
 /// Bytes that are read at once.
 const PIECE: usize = 16 << 10;
+/// The number of reads that [`Flow::Latency`] holds back at most.
+const DELAYED_MAX: usize = 256;
 
 impl Proxy {
     /// A link to this port on 127.0.0.1.
@@ -250,9 +255,25 @@ async fn pump(
     let closes = states.borrow().closes(direction);
     let mut closed = states.clone();
     let carry = async {
-        let mut piece = vec![0; PIECE];
+        let (mut piece, mut delayed) = (vec![0; PIECE], VecDeque::<(Instant, Vec<u8>)>::new());
         loop {
-            let read = from.read(&mut piece).await?;
+            let next_due = delayed.front().map(|(due, _)| *due);
+            let read = tokio::select! {
+                read = from.read(&mut piece), if delayed.len() < DELAYED_MAX => read?,
+                () = sleep_until(next_due.unwrap_or_else(Instant::now)), if next_due.is_some() => {
+                    to.write_all(&delayed.pop_front().map(|(_, bytes)| bytes).unwrap_or_default()).await?;
+                    continue;
+                }
+            };
+            let flow = states.borrow().flow(direction, client);
+            if let (Flow::Latency(latency), Some(bytes @ [_, ..])) = (flow, piece.get(..read)) {
+                delayed.push_back((Instant::now() + latency, bytes.to_vec()));
+                continue;
+            }
+            for (due, bytes) in std::mem::take(&mut delayed) {
+                sleep_until(due).await;
+                to.write_all(&bytes).await?;
+            }
             passes(direction, client, &mut states).await?;
             match piece.get(..read) {
                 Some(bytes) if !bytes.is_empty() => to.write_all(bytes).await?,
@@ -273,7 +294,7 @@ async fn passes(direction: Direction, client: IpAddr, states: &mut watch::Receiv
     loop {
         let flow = states.borrow_and_update().flow(direction, client);
         match flow {
-            Flow::Pass => return Ok(()),
+            Flow::Pass | Flow::Latency(_) => return Ok(()),
             Flow::Delay(delay) => {
                 tokio::time::sleep(delay).await;
                 return Ok(());

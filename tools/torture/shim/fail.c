@@ -3,7 +3,8 @@
  * The file's first word says which calls fail (`write`, `torn`: a write that stores half of its data first, or `sync`), and its
  * second word how (EIO or ENOSPC). With the word `stall` syncs wait until the file is gone, and with `slow` each waits for the
  * milliseconds that follow; both succeed.
- * Where TORTURE_SOURCE names a loopback address, the server's connections come from it, so that a proxy can tell the nodes apart. */
+ * Where TORTURE_SOURCE names a loopback address, the server's connections come from it, so that a proxy can tell the nodes apart.
+ * If the file named by TORTURE_CLOCK exists, the number of seconds in it is added to the system time that this process sees. */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <dlfcn.h>
@@ -14,6 +15,7 @@
 #include <string.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
+#include <time.h>
 #include <unistd.h>
 
 enum call { WRITE, SYNC };
@@ -101,4 +103,20 @@ int connect(int fd, const struct sockaddr *to, socklen_t size) {
         if (bind(fd, (const struct sockaddr *)&from, sizeof from) != 0) return -1;
     }
     return (int)syscall(SYS_connect, fd, to, size);
+}
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    /* The next definition uses the vDSO, which is much faster than a system call. */
+    static int (*next)(clockid_t, struct timespec *);
+    if (!next) next = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
+    int result = next(clock, time), saved = errno;
+    const char *path = result == 0 && clock == CLOCK_REALTIME ? getenv("TORTURE_CLOCK") : 0;
+    int file = path ? (int)syscall(SYS_openat, AT_FDCWD, path, O_RDONLY | O_CLOEXEC, 0) : -1;
+    if (file >= 0) {
+        char text[32] = {0};
+        if (syscall(SYS_read, file, text, sizeof text - 1) > 0) time->tv_sec += atol(text);
+        syscall(SYS_close, file);
+    }
+    errno = saved;
+    return result;
 }

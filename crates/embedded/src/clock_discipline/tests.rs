@@ -51,7 +51,7 @@ fn last(stamp: Timestamp) -> Position {
 }
 
 fn start(machine: &Arc<Machine>, stamp: Timestamp) -> (ClockDiscipline, Timestamp) {
-    ClockDiscipline::start(machine.clone(), last(stamp), ClockRecord::default(), Counted::Nothing)
+    ClockDiscipline::start(machine.clone(), last(stamp), ClockRecord::default())
 }
 
 fn since_start(clock: &Machine) -> i64 {
@@ -65,21 +65,6 @@ fn a_machine_that_slept_has_the_right_clock() {
     machine.pass(9 * HOUR);
     assert_eq!(discipline.look(), Verdict::Kept);
     assert_eq!((machine.now(), discipline.jump_is_told), (machine.wall(), false));
-}
-
-#[test]
-fn a_new_leader_goes_on_with_the_time_of_the_last_one() {
-    for wrong_by in [-50 * HOUR, -10, 10, 50 * HOUR] {
-        let machine = Machine::at(START);
-        machine.set(wrong_by);
-        let (mut discipline, begins) = ClockDiscipline::start(machine.clone(), last(START), ClockRecord::default(), Counted::StoreTime);
-        assert_eq!((begins, discipline.saved()), (START, ClockRecord::default()), "wrong by {wrong_by} s: nothing is on trial");
-        for _ in 0..100 {
-            machine.pass(1);
-            assert_eq!(discipline.look(), Verdict::Kept);
-        }
-        assert!((50..=101).contains(&since_start(&machine)), "wrong by {wrong_by} s: {} s went by in 100", since_start(&machine));
-    }
 }
 
 #[test]
@@ -163,7 +148,7 @@ fn a_clock_that_was_wrong_at_the_last_start_takes_store_time_back() {
     let (discipline, _) = start(&wrong, START);
     let right = Machine::at(moved(START, 60 * MICROS));
     let written = moved(START, 24 * HOUR * MICROS);
-    let (discipline, begins) = ClockDiscipline::start(right.clone(), last(written), discipline.saved(), Counted::Nothing);
+    let (discipline, begins) = ClockDiscipline::start(right.clone(), last(written), discipline.saved());
     assert_eq!((begins, right.now()), (right.wall(), right.wall()));
     assert_eq!(discipline.saved(), ClockRecord { certain: None, latest: written });
     // Without a trial nobody can tell which of two clocks was wrong, and time never goes back.

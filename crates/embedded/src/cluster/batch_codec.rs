@@ -1,18 +1,15 @@
 //! Writes on their way to the leader, and its answers on their way back.
 
 use bytes::Bytes;
-use kvstore_storage::{Reason, RefusalClass, Shortage, StoreError};
+use kvstore_storage::{Reason, RefusalClass, StoreError};
 use kvstore_types::{
     Applied, Condition, DecodeError, FailedCondition, IdempotencyKey, Item, ItemOutcome, Kind, Mutation, Outcome, RequestHash,
     RestoreBatch, RestoreItem, RestoreOutcome, Revision, Ttl, UnfitItem, WriteBatch,
     encoding::{Reader as _, Writer as _},
 };
 
-use super::{
-    codec::text,
-    parts_codec::{
-        Body, Decoded, put_optional_header, put_patch, put_unfit, put_value, take_optional_header, take_patch, take_ttl, take_unfit,
-    },
+use super::parts_codec::{
+    Body, Decoded, put_optional_header, put_patch, put_unfit, put_value, take_optional_header, take_patch, take_ttl, take_unfit,
 };
 
 /// What a node says to a write that it was sent.
@@ -73,13 +70,13 @@ pub(crate) fn encode_batch(batch: &WriteBatch) -> Bytes {
     out.into()
 }
 
-pub(crate) fn decode_batch(body: Bytes) -> Decoded<WriteBatch> {
+pub(crate) fn decode_batch(body: &Bytes) -> Decoded<WriteBatch> {
     let body = &mut Body::new(body);
     let request = match body.tag()? {
         0 => None,
         _ => {
-            let key = IdempotencyKey::new(text(&body.bytes()?)?).map_err(|_| DecodeError::OutOfRange)?;
-            Some((key, RequestHash(body.take(|rest| rest.take_array())?)))
+            let key = IdempotencyKey::new(body.text()?).map_err(|_| DecodeError::OutOfRange)?;
+            Some((key, RequestHash(body.rest.take_array()?)))
         }
     };
     let items = body.list(|body| {
@@ -89,7 +86,7 @@ pub(crate) fn decode_batch(body: Bytes) -> Decoded<WriteBatch> {
             1 => Some(Condition::Revision(Revision(body.number()?))),
             2 => Some(Condition::Present),
             3 => Some(Condition::Absent),
-            4 => Some(Condition::UnmodifiedSince(body.take(|rest| rest.take_time())?)),
+            4 => Some(Condition::UnmodifiedSince(body.rest.take_time()?)),
             _ => return Err(DecodeError::OutOfRange),
         };
         let mutation = match body.tag()? {
@@ -121,7 +118,7 @@ pub(crate) fn encode_restore(batch: &RestoreBatch) -> Bytes {
     out.into()
 }
 
-pub(crate) fn decode_restore(body: Bytes) -> Decoded<RestoreBatch> {
+pub(crate) fn decode_restore(body: &Bytes) -> Decoded<RestoreBatch> {
     let body = &mut Body::new(body);
     let expected = Revision(body.number()?);
     let items = body.list(|body| Ok(RestoreItem { key: body.key()?, header: body.header()?, value: body.value()? }))?;
@@ -136,14 +133,14 @@ fn put_failed(out: &mut Vec<u8>, failed: &[FailedCondition]) {
     }
 }
 
-fn take_failed(body: &mut Body) -> Decoded<Vec<FailedCondition>> {
+fn take_failed(body: &mut Body<'_>) -> Decoded<Vec<FailedCondition>> {
     body.list(|body| Ok(FailedCondition { index: body.size()?, current: take_optional_header(body)? }))
 }
 
 /// An outcome that can be sent.
-pub(crate) trait Sent: Sized {
+pub(super) trait Sent: Sized {
     fn encode(&self, out: &mut Vec<u8>);
-    fn decode(body: Bytes) -> Decoded<Self>;
+    fn decode(body: &mut Body<'_>) -> Decoded<Self>;
 }
 
 impl Sent for Outcome {
@@ -181,11 +178,10 @@ impl Sent for Outcome {
         }
     }
 
-    fn decode(body: Bytes) -> Decoded<Self> {
-        let body = &mut Body::new(body);
+    fn decode(body: &mut Body<'_>) -> Decoded<Self> {
         match body.tag()? {
             tag @ (0 | 1) => {
-                let (revision, stamp) = (Revision(body.number()?), body.take(|rest| rest.take_time())?);
+                let (revision, stamp) = (Revision(body.number()?), body.rest.take_time()?);
                 let items = body.list(|body| {
                     let kind = Kind::from_byte(body.tag()?).ok_or(DecodeError::OutOfRange)?;
                     Ok(ItemOutcome { kind, header: take_optional_header(body)? })
@@ -225,8 +221,7 @@ impl Sent for RestoreOutcome {
         }
     }
 
-    fn decode(body: Bytes) -> Decoded<Self> {
-        let body = &mut Body::new(body);
+    fn decode(body: &mut Body<'_>) -> Decoded<Self> {
         match body.tag()? {
             0 => Ok(Self::Restored { applied: Revision(body.number()?) }),
             1 => Ok(Self::Moved { applied: Revision(body.number()?) }),
@@ -238,7 +233,7 @@ impl Sent for RestoreOutcome {
 }
 
 /// `applied`: how many entries the leader has applied with it.
-pub(crate) fn encode_answer<T: Sent>(answer: &Answer<T>, applied: u64) -> Bytes {
+pub(super) fn encode_answer<T: Sent>(answer: &Answer<T>, applied: u64) -> Bytes {
     let mut out = Vec::with_capacity(128);
     out.extend_from_slice(&applied.to_le_bytes());
     match answer {
@@ -255,12 +250,12 @@ pub(crate) fn encode_answer<T: Sent>(answer: &Answer<T>, applied: u64) -> Bytes 
     out.into()
 }
 
-pub(crate) fn decode_answer<T: Sent>(body: Bytes) -> Decoded<(Answer<T>, u64)> {
+pub(super) fn decode_answer<T: Sent>(body: &Bytes) -> Decoded<(Answer<T>, u64)> {
     let mut body = Body::new(body);
-    let applied = u64::from_le_bytes(body.take(|rest| rest.take_array())?);
+    let applied = u64::from_le_bytes(body.rest.take_array()?);
     let answer = match body.tag()? {
         NOT_LEADING => Answer::NotLeading,
-        DONE => Answer::Done(Ok(T::decode(body.all.slice(body.at..))?)),
+        DONE => Answer::Done(Ok(T::decode(&mut body)?)),
         REFUSED => Answer::Done(Err(take_error(&mut body)?)),
         _ => return Err(DecodeError::OutOfRange),
     };
@@ -293,19 +288,15 @@ fn put_error(out: &mut Vec<u8>, error: &StoreError) {
     out.put_bytes(word.as_bytes());
 }
 
-fn take_error(body: &mut Body) -> Decoded<StoreError> {
+fn take_error(body: &mut Body<'_>) -> Decoded<StoreError> {
     let (tag, number) = (body.tag()?, body.number()?);
-    let cause = text(&body.bytes()?)?.to_owned();
-    // An older leader sends no word, and uses the tags 3 to 5.
-    let word = if body.at < body.all.len() { body.bytes()? } else { Bytes::new() };
+    let cause = body.text()?.to_owned();
+    let word = body.text()?;
     let reason = Reason::ALL.iter().copied().find(|reason| reason.word() == word).unwrap_or(Reason::Unspecified);
     Ok(match tag {
         0 => reason.outcome_unknown(cause),
         1 | 2 if cause.is_empty() => reason.into(),
         1 | 2 => reason.caused_by(cause),
-        3 => Reason::ShuttingDown.into(),
-        4 => Shortage::Space { floor_bytes: number }.into(),
-        5 => Shortage::Inodes { free: number }.into(),
         6 => Reason::DiskFull.caused_by(cause),
         7 => Reason::DataDamaged.into(),
         8 => StoreError::Damaged(cause),
@@ -316,45 +307,4 @@ fn take_error(body: &mut Body) -> Decoded<StoreError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn encoded(error: &StoreError) -> Vec<u8> {
-        let mut out = Vec::new();
-        put_error(&mut out, error);
-        out
-    }
-
-    fn decoded(bytes: &[u8]) -> StoreError {
-        take_error(&mut Body::new(Bytes::copy_from_slice(bytes))).unwrap()
-    }
-
-    #[test]
-    fn a_follower_passes_each_reason_on() {
-        for &reason in Reason::ALL {
-            for error in [reason.into(), reason.caused_by("why")] {
-                assert_eq!(decoded(&encoded(&error)).refused_for(), Some(reason));
-            }
-            let unknown = reason.outcome_unknown("why");
-            assert_eq!(decoded(&encoded(&unknown)).to_string(), unknown.to_string());
-        }
-    }
-
-    #[test]
-    fn nodes_that_know_other_reasons_or_none_keep_the_outcome() {
-        for (error, old_form, reason) in [
-            (Reason::NoMajority.outcome_unknown("x"), &b"\x00\x00\x01x"[..], None),
-            (Reason::WriteStalled.into(), b"\x01\x00\x00", Some(Reason::Unspecified)),
-            (Reason::NoMajority.into(), b"\x02\x00\x00", Some(Reason::Unspecified)),
-            (Reason::DiskFull.caused_by("x"), b"\x06\x00\x01x", Some(Reason::DiskFull)),
-            (Reason::DataDamaged.into(), b"\x07\x00\x00", Some(Reason::DataDamaged)),
-        ] {
-            assert!(encoded(&error).starts_with(old_form), "{error}");
-            for other in [decoded(old_form), decoded(&[old_form, b"\x05newer"].concat())] {
-                assert_eq!((other.refused_for(), other.is_not_applied()), (reason, error.is_not_applied()), "{error}");
-            }
-        }
-        let full = decoded(b"\x04\x09\x00").at_node("http://a").to_string();
-        assert!(full.contains("(at http://a): free disk space is below 9 bytes"), "{full}");
-    }
-}
+mod tests;

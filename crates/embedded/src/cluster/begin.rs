@@ -56,7 +56,7 @@ pub(crate) fn catch_up(replica: &dyn Replica, log: &RaftLog, state: &StateMachin
             OpenError::Incomplete(format!("this node's tables are older than its log, so a part of the data is missing: {error}. {advice}"))
         })?;
         piece.retain(|entry| entry.log_id.index < end);
-        if piece.is_empty() {
+        if piece.is_empty() || state.misplaced().is_some() {
             return Ok(());
         }
         state.apply_all(&piece).map_err(|error| other(error.to_string()))?;

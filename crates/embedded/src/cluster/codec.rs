@@ -45,6 +45,13 @@ pub(super) fn decode_cluster_number(bytes: &[u8]) -> Result<u32, DecodeError> {
     bytes.try_into().map(u32::from_be_bytes).map_err(|_| DecodeError::OutOfRange)
 }
 
+/// The bytes that `put` appends to an empty buffer.
+pub(super) fn encoded(put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut out = Vec::with_capacity(64);
+    put(&mut out);
+    out.into()
+}
+
 pub(crate) fn put_log_id(out: &mut Vec<u8>, id: Option<&LogId>) {
     out.put_varint(id.map_or(0, |id| id.index + 1));
     out.put_varint(id.map_or(0, |id| id.leader_id.term));
@@ -78,6 +85,11 @@ pub(crate) fn take_vote(bytes: &mut &[u8]) -> Result<Option<Vote>, DecodeError> 
         1 | 2 => Ok(Some(Vote { leader_id, committed: kind == 2 })),
         _ => Err(DecodeError::OutOfRange),
     }
+}
+
+/// Takes a vote that must be present.
+pub(crate) fn take_cast_vote(bytes: &mut &[u8]) -> Result<Vote, DecodeError> {
+    take_vote(bytes)?.ok_or(DecodeError::OutOfRange)
 }
 
 fn put_membership(out: &mut Vec<u8>, membership: &Membership) {

@@ -10,43 +10,39 @@ use parking_lot::Mutex;
 
 use super::introduction::Introduction;
 
-/// How long a poll waits for its answer.
-pub(super) const ANSWER_MAX: Duration = Duration::from_millis(900);
-
 /// A member's last answer.
-#[derive(Clone)]
 pub(super) struct Contact {
     pub(super) at: Instant,
-    pub(super) introduction: Arc<Introduction>,
+    pub(super) round_trip: Duration,
+    pub(super) node: Introduction,
 }
 
 #[derive(Default)]
 pub(super) struct Contacts {
-    last: Mutex<HashMap<u64, Contact>>,
+    last: Mutex<HashMap<u64, Arc<Contact>>>,
     /// The answers of the last round.
-    round: Mutex<Vec<Arc<Introduction>>>,
+    round: Mutex<Vec<Arc<Contact>>>,
     /// The most entries that a member had applied, in the round before the last and in the last.
     furthest: Mutex<Option<[u64; 2]>>,
 }
 
 impl Contacts {
-    pub(super) fn note(&self, introduction: Arc<Introduction>) {
-        self.last.lock().insert(introduction.id, Contact { at: Instant::now(), introduction });
+    pub(super) fn note(&self, contact: &Arc<Contact>) {
+        self.last.lock().insert(contact.node.id, Arc::clone(contact));
     }
 
     /// Notes the answers of a round, and the most entries that a member has applied.
-    pub(super) fn end_round(&self, answers: Vec<Arc<Introduction>>, furthest: u64) {
+    pub(super) fn end_round(&self, answers: Vec<Arc<Contact>>, furthest: u64) {
         *self.round.lock() = answers;
         let mut rounds = self.furthest.lock();
-        let last = rounds.map_or(furthest, |[_, last]| last);
-        *rounds = Some([last, furthest]);
+        *rounds = Some([rounds.map_or(furthest, |[_, last]| last), furthest]);
     }
 
-    pub(super) fn last(&self, id: u64) -> Option<Contact> {
+    pub(super) fn last(&self, id: u64) -> Option<Arc<Contact>> {
         self.last.lock().get(&id).cloned()
     }
 
-    pub(super) fn last_round(&self) -> Vec<Arc<Introduction>> {
+    pub(super) fn last_round(&self) -> Vec<Arc<Contact>> {
         self.round.lock().clone()
     }
 

@@ -1,22 +1,18 @@
-//! `Exclusion`: why a node is not in one cluster with the others. A verdict on its data is kept in the file `EXCLUDED` (its id, then the reason),
-//! since the nodes that had the evidence may be down at its next start.
+//! `Exclusion`: why a node does not take part in its cluster. A divergence is stored in the file `EXCLUDED` (the node's id, then the reason),
+//! because only an operator may clear that alarm, and the nodes that have the evidence may be down at the next start.
 
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use kvstore_storage::Reason;
-use parking_lot::Mutex;
+use tokio::sync::watch;
 
-use super::introduction::Introduction;
 use crate::disk::small_files::write_atomically;
 
-const FILE: &str = "EXCLUDED";
-
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-enum Cause {
+pub(super) enum Cause {
     #[error(
         "this node was removed from its cluster; to have it back, start it with an empty data directory, and run `kvstore cluster add` at another one"
     )]
@@ -26,87 +22,79 @@ enum Cause {
     )]
     AnotherCluster(String),
     #[error("{0}")]
-    UnsoundData(String),
+    Diverged(String),
 }
 
 pub(super) struct Exclusion {
-    cause: Mutex<Option<Cause>>,
+    cause: watch::Sender<Option<Cause>>,
     file: PathBuf,
     id: u64,
 }
 
 impl Exclusion {
-    /// Reads the verdict on the node with this id in a data directory. One on an earlier id, from before `recover`, does not count.
+    /// Reads the alarm of the node with this id. `cluster recover` clears the alarm by changing the id.
     pub(super) fn open(root: &Path, id: u64) -> Self {
-        let file = root.join(FILE);
-        let text = fs::read_to_string(&file).unwrap_or_default();
-        let exclusion = Self { cause: Mutex::default(), file, id };
-        exclusion.set(text.strip_prefix(&format!("{id:016x}\n")).map(|reason| Cause::UnsoundData(reason.trim_end().to_owned())));
+        let exclusion = Self { cause: watch::Sender::default(), file: root.join("EXCLUDED"), id };
+        let text = fs::read_to_string(&exclusion.file).unwrap_or_default();
+        exclusion.set(text.strip_prefix(&format!("{id:016x}\n")).map(|reason| Cause::Diverged(reason.trim_end().to_owned())));
         exclusion
     }
 
     pub(super) fn reason(&self) -> Option<String> {
-        self.cause.lock().as_ref().map(Cause::to_string)
+        self.cause.borrow().as_ref().map(Cause::to_string)
     }
 
     /// The refusal for clients, where the node must not serve.
     pub(super) fn refusal(&self) -> Option<Reason> {
-        match *self.cause.lock() {
+        match *self.cause.borrow() {
             Some(Cause::Removed) => Some(Reason::NodeRemoved),
-            Some(Cause::UnsoundData(_)) => Some(Reason::NodeBehind),
+            Some(Cause::Diverged(_)) => Some(Reason::NodeDiverged),
             Some(Cause::AnotherCluster(_)) | None => None,
         }
     }
 
-    pub(super) fn keeps_out(&self) -> bool {
-        self.refusal().is_some()
+    /// Waits until the node must not serve.
+    pub(super) async fn refused(&self) -> Reason {
+        let mut cause = self.cause.subscribe();
+        loop {
+            if let Some(reason) = self.refusal() {
+                return reason;
+            }
+            // The sender is a field of `self`, so the channel stays open.
+            let _ = cause.changed().await;
+        }
     }
 
     /// Whether the node must neither vote nor acknowledge entries.
-    pub(super) fn has_unsound_data(&self) -> bool {
-        matches!(*self.cause.lock(), Some(Cause::UnsoundData(_)))
+    pub(super) fn has_diverged(&self) -> bool {
+        self.refusal() == Some(Reason::NodeDiverged)
     }
 
-    /// Keeps the node out until it is replaced.
-    pub(super) fn condemn(&self, finding: &str) {
+    /// Raises the divergence alarm, and returns its text.
+    pub(super) fn raise_alarm(&self, finding: &str) -> String {
+        let id = self.id;
         let reason = format!(
-            "{finding}. It neither serves nor votes. If the other nodes serve: stop it, move its data directory away, start it empty, and run \
-             `kvstore cluster replace {:016x} URL`. If they lack a majority for good, run `kvstore cluster recover` at one of them",
-            self.id
+            "this node has diverged from its cluster: {finding}. It keeps its data, but neither serves nor votes. To continue with the data of \
+             the other nodes, start it with an empty data directory and run `kvstore cluster replace {id:016x} URL`. To continue with the data of \
+             a single node, run `kvstore cluster recover` there"
         );
-        let (file, text) = (self.file.clone(), format!("{:016x}\n{reason}\n", self.id));
-        if self.keep_out(reason) {
-            // Without the file the next start is judged again.
-            tokio::task::spawn_blocking(move || write_atomically(&file, &text));
+        if self.set(Some(Cause::Diverged(reason.clone())))
+            && let Err(error) = tokio::task::block_in_place(|| write_atomically(&self.file, &format!("{id:016x}\n{reason}\n")))
+        {
+            tracing::error!(%error, "the divergence alarm could not be stored, so a restart clears it until the divergence is detected again");
         }
+        reason
     }
 
-    /// Keeps the node out until its next start, for a reason that says what comes next. Says whether it took part until now.
-    pub(super) fn keep_out(&self, reason: String) -> bool {
-        self.set(Some(Cause::UnsoundData(reason)))
-    }
-
-    /// Finds out whether the cluster goes on without this node: it was removed, or the others began a new cluster. `occupants` has the URL of each
-    /// other member, and the answer of the node that is there.
-    pub(super) fn note_membership(&self, cluster: u32, occupants: &[(String, Option<Arc<Introduction>>)]) {
-        let answers = || occupants.iter().filter_map(|(url, answer)| Some((url, answer.as_ref()?)));
-        let excluding = answers().filter(|(_, answer)| !answer.members.is_empty() && !answer.members.contains(&self.id)).count();
-        self.set(match answers().find(|(_, answer)| cluster != 0 && answer.cluster != 0 && answer.cluster != cluster) {
-            Some((url, _)) => Some(Cause::AnotherCluster(url.clone())),
-            None => (excluding > occupants.len() / 2).then_some(Cause::Removed),
-        });
-    }
-
-    /// Says whether that was a change. A verdict on the data stays.
-    fn set(&self, cause: Option<Cause>) -> bool {
-        let mut known = self.cause.lock();
-        if *known == cause || matches!(*known, Some(Cause::UnsoundData(_))) {
-            return false;
-        }
-        if let Some(reason) = &cause {
-            tracing::error!(%reason, "this node is not in one cluster with the others");
-        }
-        *known = cause;
-        true
+    /// Replaces the cause unless the node has diverged, and returns whether it changed.
+    pub(super) fn set(&self, cause: Option<Cause>) -> bool {
+        self.cause.send_if_modified(|known| {
+            let is_new = *known != cause && !matches!(known, Some(Cause::Diverged(_)));
+            if is_new {
+                cause.iter().for_each(|reason| tracing::error!(%reason, "this node is not in one cluster with the others"));
+                *known = cause;
+            }
+            is_new
+        })
     }
 }

@@ -1,18 +1,14 @@
-//! `Followers`: what a leader knows of the nodes that it sends its log to: from which entry each needs it, and which are short of disk space.
+//! `Followers`: what a leader knows of the nodes that it sends its log to: from which entry each needs it.
 //!
 //! It keeps facts. How much log they may hold is decided in `log_bound.rs`.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
-use kvstore_storage::Shortage;
-use openraft::{
-    LogIdOptionExt as _,
-    raft::{AppendEntriesRequest, AppendEntriesResponse},
-};
+use openraft::{LogIdOptionExt as _, raft::AppendEntriesRequest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -50,28 +46,15 @@ struct Nodes {
     progress: BTreeMap<u64, (Transfer, u64, Instant)>,
     /// The first entries after the copies that are under way.
     copies: Vec<Weak<u64>>,
-    short_of_room: BTreeSet<u64>,
 }
 
 /// A copy that is under way. The entries after it are needed until this is dropped.
 pub(crate) struct CopyUnderWay(Arc<u64>);
 
 impl Followers {
-    /// Notes a node's answer to an append.
-    pub(crate) fn answered(
-        &self,
-        id: u64,
-        request: &AppendEntriesRequest<Types>,
-        answer: &AppendEntriesResponse<Types>,
-        is_short_of_room: bool,
-    ) {
-        let mut nodes = self.nodes.lock();
-        if is_short_of_room {
-            nodes.short_of_room.insert(id);
-        } else {
-            nodes.short_of_room.remove(&id);
-        }
-        let Some(last) = request.entries.last().filter(|_| matches!(answer, AppendEntriesResponse::Success)) else { return };
+    /// Notes that a node has accepted an append request.
+    pub(crate) fn accepted(&self, id: u64, request: &AppendEntriesRequest<Types>) {
+        let (Some(last), mut nodes) = (request.entries.last(), self.nodes.lock()) else { return };
         let is_behind = Some(last.log_id) < request.leader_commit;
         let transfer = nodes.progress.get(&id).filter(|_| is_behind).map_or(Transfer::Entries, |(transfer, ..)| *transfer);
         nodes.progress.insert(id, (transfer, last.log_id.index + 1, Instant::now()));
@@ -112,22 +95,5 @@ impl Followers {
         let is_given_up = |kept_from: &u64| previous.next_index() < *kept_from && !mutant::is("waits-for-a-full-follower");
         // The sender is a part of this, so it is never closed.
         let _ = self.kept_from.subscribe().wait_for(is_given_up).await;
-    }
-
-    /// Refuses what needs room where no majority of the voters has any: each write would bring their disks nearer to zero, where they take no
-    /// deletes either.
-    pub(crate) fn check_room(&self, voters: impl FnOnce() -> Vec<u64>) -> Result<(), Shortage> {
-        if self.nodes.lock().short_of_room.is_empty() {
-            return Ok(());
-        }
-        let (voters, nodes) = (voters(), self.nodes.lock());
-        let short = voters.iter().filter(|id| nodes.short_of_room.contains(id)).count();
-        if 2 * short < voters.len() || short == 0 {
-            return Ok(());
-        }
-        Err(Shortage::Refused(format!(
-            "{short} of the cluster's {} nodes are below their free-space floor; deletes are still taken",
-            voters.len()
-        )))
     }
 }

@@ -4,16 +4,11 @@
 //! three that lost their disks can't form a new cluster beside what is left of theirs. `tools/models` has a model of this, and of the changes of
 //! members.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
-use kvstore_storage::MembershipChange;
-use openraft::{BasicNode, ChangeMembers};
+use openraft::BasicNode;
 
-use super::{introduction::Introduction, member::Member, replica::Replica};
-use crate::data_dir::set_aside::{self, Predecessor};
-
-const ASK_EVERY: Duration = Duration::from_millis(300);
-const REJOIN_EVERY: Duration = Duration::from_secs(1);
+use super::{introduction::Introduction, member::Member, replica::Replica, timing::POLL_INTERVAL};
 
 impl<E: Replica> Member<E> {
     /// Waits until this node is a part of a cluster, and makes one where that falls to it. `objection` forbids the latter.
@@ -34,10 +29,7 @@ impl<E: Replica> Member<E> {
                     }
                 }
             }
-            tokio::select! {
-                () = tokio::time::sleep(ASK_EVERY) => {}
-                () = self.stopping.cancelled() => return,
-            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         *self.awaited.lock() = None;
     }
@@ -47,7 +39,7 @@ impl<E: Replica> Member<E> {
     pub(super) async fn grow(self: Arc<Self>) {
         let mut told = String::new();
         while self.nodes.len() > 1 {
-            let voters: Vec<u64> = self.membership().voter_ids().collect();
+            let voters = self.voters();
             // There are none before a cluster is made, and for a moment after each start.
             if !voters.is_empty() && voters != [self.id] {
                 return;
@@ -65,10 +57,7 @@ impl<E: Replica> Member<E> {
                     Err(_) => {}
                 }
             }
-            tokio::select! {
-                () = tokio::time::sleep(ASK_EVERY) => {}
-                () = self.stopping.cancelled() => return,
-            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -78,27 +67,7 @@ impl<E: Replica> Member<E> {
         for (id, node) in all.iter().chain(&all) {
             self.teach(*id, &node.addr).await?;
         }
-        self.change_voters(ChangeMembers::AddVoterIds(all.keys().copied().collect()), |voters| voters.extend(all.keys())).await
-    }
-
-    /// Has this empty node replace the one whose data was set aside in its directory.
-    pub(super) async fn rejoin(self: Arc<Self>, Predecessor { id, url }: Predecessor) {
-        let (change, mut logged) = (MembershipChange::Add { url, replaces: Some(id) }, String::new());
-        *self.awaited.lock() = Some(format!("its data was set aside, and it joins in place of node {id:016x}"));
-        while !self.membership().voter_ids().any(|voter| voter == self.id) {
-            for url in &self.nodes {
-                let Some(leader) = self.peers.identify(url).await.ok().filter(|node| node.time.is_some()) else { continue };
-                if let Some(Err(error)) = self.forward_change(leader.id, url, &change).await
-                    && error.to_string() != logged
-                {
-                    logged = error.to_string();
-                    tracing::warn!(%error, "this node could not join in place of its former self; it is tried again");
-                }
-            }
-            tokio::time::sleep(REJOIN_EVERY).await;
-        }
-        // A file that stays costs the next start one look.
-        let _ = tokio::task::block_in_place(|| set_aside::finish(&self.root));
+        self.change_voters(&all.into_keys().collect::<Vec<_>>(), None).await
     }
 
     /// The same as [`Self::meet`], of nodes that were all there and empty at one moment: what the first of them answered may be long over when the
@@ -129,7 +98,7 @@ impl<E: Replica> Member<E> {
 
 /// The command by which an empty node joins the cluster of this one. A member that never had an entry is joining too, and not lost.
 fn way_in(member: &Introduction) -> String {
-    match member.peers().find(|peer| !peer.is_reachable && peer.durable.is_some()) {
+    match member.peers.iter().find(|peer| !peer.is_reachable && peer.durable.is_some()) {
         Some(lost) => format!(
             "if this node comes in place of the one at {}, which does not answer, run `kvstore cluster replace {:016x} URL` there, with this node's URL",
             lost.url, lost.id

@@ -1,74 +1,45 @@
-//! Leadership transfer: at a stop, at an operator's request, and from a node that can't write to one that can. A node also does not campaign
-//! while a fitter one could win. All this serves availability alone; Raft's safety does not rest on it.
+//! Leadership transfer: at shutdown, on an operator's request, and away from a leader that cannot write or cannot be reached. A slow disk
+//! causes no transfer, because an election on slow disks is worse than slow writes. Raft's safety does not depend on any of this.
 
-use std::{
-    cmp::Reverse,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver as _;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use super::{
-    contacts::ANSWER_MAX,
-    introduction::{Fitness, Introduction},
-    leader::Leader,
+    introduction::{Eligibility, Introduction},
     member::Member,
     replica::Replica,
+    timing::POLL_INTERVAL,
 };
 
-/// How long a stopping leader waits for the answers of possible successors.
-const STOP_POLL_MAX: Duration = Duration::from_millis(300);
-/// How long a leader waits for its successor to be elected.
-const TRANSFER_MAX: Duration = Duration::from_secs(1);
 /// A successor may lack so many entries. The leader takes no writes until it has them.
 const LAG_MAX: u64 = 16;
-/// After so long without service an unfit node campaigns too: its log may be the only one that can win.
-const RESTRAINT_MAX: Duration = Duration::from_secs(2);
-/// The least time between two transfers that a node makes by itself.
-const TRANSFER_PAUSE: Duration = Duration::from_secs(3);
-
-/// Keeps the lead from moving on a single look, or back and forth.
-#[derive(Default)]
-pub(super) struct HandoverPace {
-    was_unfit: bool,
-    last_transfer: Option<Instant>,
-}
-
-struct Successor {
-    id: u64,
-    fitness: Fitness,
-    /// Entries of this node's log that it lacks.
-    lag: u64,
-}
 
 impl<E: Replica> Member<E> {
-    /// Decides whether this node campaigns, and hands its lead to a fitter node.
-    pub(super) async fn place_lead(&self, pace: &mut HandoverPace) {
-        let (own, answers) = (self.fitness(), self.contacts.last_round());
-        let voters: Vec<_> = self.membership().voter_ids().collect();
-        let has_fitter = answers.iter().any(|answer| voters.contains(&answer.id) && answer.fitness() < own);
-        // A node in doubt orders no writes as the leader, but brings the others level, which settles the doubt.
-        let is_last_resort = own < Fitness::Excluded && self.readiness.since_success() > RESTRAINT_MAX;
-        self.raft.runtime_config().elect(is_last_resort || own < Fitness::Unsettled && !has_fitter);
-        let successor = self.best_successor(&answers).filter(|next| next.fitness < own && next.lag <= LAG_MAX);
-        let was_unfit = std::mem::replace(&mut pace.was_unfit, successor.is_some());
-        if let Some(next) = successor.filter(|_| was_unfit && pace.last_transfer.is_none_or(|last| last.elapsed() > TRANSFER_PAUSE)) {
-            let (to, problem) = (format!("{:016x}", next.id), self.condition().problem);
-            tracing::warn!(to, problem, "this node hands the lead to a fitter one");
-            pace.last_transfer = Some(Instant::now());
-            self.transfer(next.id).await;
+    /// Transfers leadership whenever two consecutive checks find a node that is healthier than this one and whose disk is fast enough.
+    pub(super) async fn transfer_when_impaired(self: Arc<Self>) {
+        let mut was_needed = false;
+        loop {
+            sleep(POLL_INTERVAL * 2).await;
+            let (own, contacts) = (self.eligibility(), self.contacts.last_round());
+            let healthier = contacts.iter().map(|contact| &contact.node).filter(|node| node.eligibility < own);
+            let next = self.best_successor(healthier.filter(|node| self.timing.supports_sync(node.sync_delay)));
+            let next = next.filter(|(_, lag)| *lag <= LAG_MAX && self.leads());
+            if let (true, Some((id, _))) = (std::mem::replace(&mut was_needed, next.is_some()), next) {
+                let (to, problem) = (format!("{id:016x}"), self.condition().problem);
+                tracing::warn!(to, problem, "transferring leadership to a healthier node");
+                self.transfer(id).await;
+                was_needed = false;
+            }
         }
     }
 
     /// Hands the lead to the best other node, if this one has it.
     pub(super) async fn hand_over(&self) {
-        if !self.raft.is_leader() {
-            return;
-        }
-        if let Some(next) = self.best_successor(&self.poll_all(STOP_POLL_MAX).await)
-            && self.transfer(next.id).await.is_none()
+        if self.raft.is_leader()
+            && let Some((id, _)) = self.best_successor(self.poll_all().await.iter().map(|contact| &contact.node))
+            && self.transfer(id).await.is_none()
         {
             tracing::info!("no other node has taken over the lead yet: the cluster elects one");
         }
@@ -79,56 +50,35 @@ impl<E: Replica> Member<E> {
         if id == self.id {
             return Ok(());
         }
-        if !self.membership().voter_ids().any(|voter| voter == id) {
+        if !self.voters().contains(&id) {
             return Err(format!("there is no node {id:016x} with a voice in this cluster"));
         }
-        let answers = self.poll_all(ANSWER_MAX).await;
-        let answer = answers.iter().find(|answer| answer.id == id).ok_or_else(|| format!("node {id:016x} does not answer"))?;
-        let next = self.best_successor(std::slice::from_ref(answer)).filter(|next| next.fitness <= self.fitness()).ok_or_else(|| {
-            let problem = answer.report.as_ref().and_then(|report| report.problem.as_deref());
-            format!("node {id:016x} is not fit to lead: {}", problem.unwrap_or("it is starting or stopping"))
-        })?;
-        if next.lag > LAG_MAX {
-            return Err(format!("node {id:016x} is {} entries behind; try again once it has caught up", next.lag));
-        }
-        match self.transfer(id).await {
-            Some(leader) if leader == id => Ok(()),
-            _ => Err(format!("node {id:016x} did not take the lead in time; see `kvstore cluster status`")),
+        let contact = self.poll_all().await.into_iter().find(|contact| contact.node.id == id);
+        let node = &contact.ok_or_else(|| format!("node {id:016x} does not answer"))?.node;
+        match self.best_successor([node].into_iter().filter(|node| node.eligibility <= self.eligibility())) {
+            None => Err(format!("node {id:016x} is not fit to lead: {}", node.problem.as_deref().unwrap_or("it is starting or stopping"))),
+            Some((_, lag)) if lag > LAG_MAX => Err(format!("node {id:016x} is {lag} entries behind; try again once it has caught up")),
+            Some(_) if self.transfer(id).await == Some(id) => Ok(()),
+            Some(_) => Err(format!("node {id:016x} did not take the lead in time; see `kvstore cluster status`")),
         }
     }
 
-    /// `None` also where this node does not lead.
-    fn best_successor(&self, answers: &[Arc<Introduction>]) -> Option<Successor> {
-        let metrics = self.raft.metrics();
-        let now = metrics.borrow_watched();
-        let (matched, end) = (now.replication.as_ref()?, now.last_log_index?);
+    /// The id of the best voter among these nodes, and the number of entries that it lacks. `None` also if this node does not lead.
+    fn best_successor<'a>(&self, nodes: impl Iterator<Item = &'a Introduction>) -> Option<(u64, u64)> {
+        let now = self.raft.metrics().borrow_watched().clone();
+        let (matched, end) = (now.replication?, now.last_log_index?);
         let voters = now.membership_config.membership().get_joint_config().last()?;
-        let able = answers.iter().filter(|answer| voters.contains(&answer.id) && answer.fitness() < Fitness::Unsettled);
-        let successors = able.filter_map(|answer| {
-            let lag = end.saturating_sub(matched.get(&answer.id)?.as_ref()?.index);
-            Some(Successor { id: answer.id, fitness: answer.fitness(), lag })
-        });
-        successors.max_by_key(|next| Reverse((next.lag > LAG_MAX, next.fitness, next.lag)))
+        let able = nodes.filter(|node| voters.contains(&node.id) && node.eligibility < Eligibility::CannotWrite);
+        let lags = able.filter_map(|node| Some((node, end.saturating_sub(matched.get(&node.id)?.as_ref()?.index))));
+        let best = lags.min_by_key(|(node, lag)| (*lag > LAG_MAX, node.eligibility, !self.timing.supports_sync(node.sync_delay), *lag));
+        best.map(|(node, lag)| (node.id, lag))
     }
 
     /// Gives the next leader, if there is one in time. The library has no deadline, but ends the heartbeats: so a failed transfer ends in an
     /// election.
     async fn transfer(&self, to: u64) -> Option<u64> {
-        let mut metrics = self.raft.server_metrics();
-        let transferred = async {
-            self.raft.trigger().transfer_leader(to).await.ok()?;
-            loop {
-                let leader = metrics.borrow_watched().current_leader;
-                if leader.is_some_and(|leader| leader != self.id) {
-                    return leader;
-                }
-                metrics.changed().await.ok()?;
-            }
-        };
-        timeout(TRANSFER_MAX, transferred).await.ok()?
-    }
-
-    pub(super) fn leads(&self) -> bool {
-        matches!(*self.leader.borrow(), Leader::Here(_))
+        self.raft.trigger().transfer_leader(to).await.ok()?;
+        let wait = self.raft.wait(Some(self.timing.request() / 2));
+        wait.metrics(|now| now.current_leader.is_some_and(|leader| leader != self.id), "another leader").await.ok()?.current_leader
     }
 }

@@ -6,43 +6,30 @@
 //! caller    keyed hash of the same, under another name
 //! ```
 
-use std::{io, time::Duration};
+use std::io;
 
 use subtle::ConstantTimeEq as _;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    time::timeout,
-};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::link::BoxStream;
 
 const GREETING: &[u8; 14] = b"kvstore link 1";
-const TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The keys of the handshake. While the secret is rotated there is a second one, which the answerer may prove in place of the first.
 pub(crate) struct Secrets {
-    own: Secret,
-    also: Option<Secret>,
+    own: [u8; 32],
+    also: Option<[u8; 32]>,
 }
 
 impl Secrets {
     pub(crate) fn new(own: &str, also: Option<&str>) -> Self {
-        Self { own: Secret::new(own), also: also.map(Secret::new) }
+        let derive = |text: &str| blake3::derive_key("kvstore 2026 links between the nodes of a cluster", text.as_bytes());
+        Self { own: derive(own), also: also.map(derive) }
     }
 }
 
-struct Secret([u8; 32]);
-
-impl Secret {
-    fn new(text: &str) -> Self {
-        Self(blake3::derive_key("kvstore 2026 links between the nodes of a cluster", text.as_bytes()))
-    }
-
-    fn proof(&self, name: &str, said: &[u8]) -> [u8; 32] {
-        let mut hasher = blake3::Hasher::new_keyed(&self.0);
-        hasher.update(name.as_bytes()).update(said);
-        *hasher.finalize().as_bytes()
-    }
+fn prove(secret: &[u8; 32], name: &str, said: &[u8]) -> [u8; 32] {
+    blake3::Hasher::new_keyed(secret).update(name.as_bytes()).update(said).finalize().into()
 }
 
 fn refused(why: &str) -> io::Error {
@@ -66,42 +53,36 @@ fn id_in(hello: &[u8]) -> io::Result<u64> {
 
 /// Greets the node that was called, and gives its id.
 pub(crate) async fn call(stream: &mut BoxStream, own: u64, secrets: &Secrets) -> io::Result<u64> {
-    let greet = async {
-        let ours = hello(own)?;
-        stream.write_all(&ours).await?;
-        stream.flush().await?;
-        let (mut theirs, mut proof) = (vec![0; ours.len()], [0; 32]);
-        stream.read_exact(&mut theirs).await?;
-        let id = id_in(&theirs)?;
-        stream.read_exact(&mut proof).await?;
-        let said = [ours, theirs].concat();
-        let mut known = std::iter::once(&secrets.own).chain(&secrets.also);
-        let secret = known.find(|secret| proof.ct_eq(&secret.proof("answers", &said)).into());
-        // Zeros prove nothing, and let the answerer tell another secret from a caller that gave up.
-        stream.write_all(&secret.map_or([0; 32], |secret| secret.proof("calls", &said))).await?;
-        stream.flush().await?;
-        secret.map(|_| id).ok_or_else(|| other_secret(id))
-    };
-    timeout(TIME_MAX, greet).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+    let ours = hello(own)?;
+    stream.write_all(&ours).await?;
+    stream.flush().await?;
+    let (mut theirs, mut proof) = (vec![0; ours.len()], [0; 32]);
+    stream.read_exact(&mut theirs).await?;
+    let id = id_in(&theirs)?;
+    stream.read_exact(&mut proof).await?;
+    let said = [ours, theirs].concat();
+    let mut known = std::iter::once(&secrets.own).chain(&secrets.also);
+    let secret = known.find(|secret| proof.ct_eq(&prove(secret, "answers", &said)).into());
+    // Zeros prove nothing, and let the answerer tell another secret from a caller that gave up.
+    stream.write_all(&secret.map_or([0; 32], |secret| prove(secret, "calls", &said))).await?;
+    stream.flush().await?;
+    secret.map(|_| id).ok_or_else(|| other_secret(id))
 }
 
 /// Greets a node that calls, and gives its id.
 pub(crate) async fn answer(stream: &mut BoxStream, own: u64, secrets: &Secrets) -> io::Result<u64> {
     let secret = &secrets.own;
-    let greet = async {
-        let ours = hello(own)?;
-        let (mut theirs, mut proof) = (vec![0; ours.len()], [0; 32]);
-        stream.read_exact(&mut theirs).await?;
-        let id = id_in(&theirs)?;
-        let said = [&theirs[..], &ours].concat();
-        stream.write_all(&ours).await?;
-        stream.write_all(&secret.proof("answers", &said)).await?;
-        stream.flush().await?;
-        stream.read_exact(&mut proof).await?;
-        if !bool::from(proof.ct_eq(&secret.proof("calls", &said))) {
-            return Err(other_secret(id));
-        }
-        Ok(id)
-    };
-    timeout(TIME_MAX, greet).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+    let ours = hello(own)?;
+    let (mut theirs, mut proof) = (vec![0; ours.len()], [0; 32]);
+    stream.read_exact(&mut theirs).await?;
+    let id = id_in(&theirs)?;
+    let said = [&theirs[..], &ours].concat();
+    stream.write_all(&ours).await?;
+    stream.write_all(&prove(secret, "answers", &said)).await?;
+    stream.flush().await?;
+    stream.read_exact(&mut proof).await?;
+    if !bool::from(proof.ct_eq(&prove(secret, "calls", &said))) {
+        return Err(other_secret(id));
+    }
+    Ok(id)
 }

@@ -1,5 +1,4 @@
-//! The change feed's way into the cluster's log: by the index of entries, which is the same on every node. An entry that was passed over
-//! is a record without changes.
+//! The change feed's way into the cluster's log: by the index of entries, which is the same on every node.
 
 use std::{collections::VecDeque, io};
 
@@ -8,6 +7,7 @@ use kvstore_types::FeedCursor;
 use openraft::EntryPayload;
 
 use super::{
+    codec::encoded,
     raft_log::{RaftLog, is_purged},
     raft_types::{Entry, record_id},
 };
@@ -58,13 +58,9 @@ impl HistoryReader for Entries<'_> {
     ) -> io::Result<Option<(Record, LogOffset)>> {
         // Records are counted from 1, and entries from 0.
         let index = from.record;
-        let Some(took_effect) = self.log.passed_over().took_effect(index) else { return Ok(None) };
         let Some(predecessor_run) = self.term_before(index)? else { return Ok(None) };
         let Some(entry) = self.entry(index)? else { return Ok(None) };
-        let proposal = match &entry.payload {
-            EntryPayload::Normal(proposal) if took_effect => Some(proposal),
-            _ => None,
-        };
+        let proposal = if let EntryPayload::Normal(proposal) = &entry.payload { Some(proposal) } else { None };
         let values = proposal.into_iter().flat_map(|proposal| proposal.record.values());
         let mut record = Record {
             id: record_id(&entry.log_id),
@@ -83,7 +79,5 @@ impl HistoryReader for Entries<'_> {
 }
 
 fn no_changes() -> Bytes {
-    let mut heads = Vec::new();
-    CommitRecord::default().encode_heads(&mut heads);
-    heads.into()
+    encoded(|heads| CommitRecord::default().encode_heads(heads))
 }

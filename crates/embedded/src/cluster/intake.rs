@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::{
-    sync::{RwLock, watch},
+    sync::{RwLock, RwLockReadGuard, watch},
     time::timeout,
 };
 
@@ -75,6 +75,11 @@ impl Intake {
         };
         let _turn = timeout(COPY_WAIT_MAX, settled).await.map_err(|_| self.refusal())??;
         self.raft.install_full_snapshot(vote, snapshot).await.map(|answer| answer.vote).map_err(|error| error.to_string())
+    }
+
+    /// Returns `None` while a snapshot is installed, and otherwise keeps an installation from starting.
+    pub(super) fn between_snapshots(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        self.turn.try_read().ok()
     }
 
     async fn hand_on(&self, request: AppendEntriesRequest<Types>) -> Result<AppendEntriesResponse<Types>, String> {

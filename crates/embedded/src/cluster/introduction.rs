@@ -1,5 +1,10 @@
 //! `Introduction`: a node's answer to a poll, with its identity, progress and health. It grows at its end (`messages.rs`).
 
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
 use bytes::Bytes;
 use kvstore_storage::{Position, StoreState};
 use kvstore_types::{
@@ -9,7 +14,7 @@ use kvstore_types::{
 
 use super::{
     codec::{put_log_id, put_position, take_log_id, take_position, text},
-    messages::FIRST_VERSION,
+    messages::VERSION,
     raft_types::LogId,
 };
 
@@ -22,32 +27,25 @@ pub(super) struct Introduction {
     pub(super) applied: u64,
     /// The nodes that it was given.
     pub(super) nodes: Vec<String>,
-    /// Store time, if it leads.
+    /// Its cluster clock, if it leads.
     pub(super) time: Option<Timestamp>,
     /// The number of its cluster; 0 where it is in none.
     pub(super) cluster: u32,
     /// The members of that cluster, as far as it knows.
     pub(super) members: Vec<u64>,
-    /// Its version of the messages.
-    pub(super) version: u32,
-    /// `None` of the first version.
-    pub(super) report: Option<NodeReport>,
-}
-
-/// What version 2 adds.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct NodeReport {
     pub(super) state: StoreState,
     pub(super) problem: Option<String>,
-    pub(super) fitness: Fitness,
+    pub(super) eligibility: Eligibility,
     pub(super) term: u64,
     /// The clock of its machine.
     pub(super) wall: Timestamp,
-    /// Its position after the applied entries.
+    /// Its position after the applied entries. Nodes of message version 2 compare it with their own.
     pub(super) position: Position,
     /// The last committed entry that it has on disk, if it can tell.
     pub(super) durable: Option<LogId>,
     pub(super) peers: Vec<PeerReport>,
+    /// How long a sync of its log takes. Nodes of message version 2 do not send it.
+    pub(super) sync_delay: Duration,
 }
 
 /// What a node knows of another member.
@@ -62,29 +60,16 @@ pub(super) struct PeerReport {
     pub(super) durable: Option<LogId>,
 }
 
-/// How well a node can lead, best first. The numbers go over the wire.
+/// How suitable a node is as the leader, best first. The numbers are sent to other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fitness {
-    Sound = 0,
-    /// No other node can dial it, so clients probably can't either.
-    Undialled = 10,
-    SlowDisk = 20,
-    /// It takes deletes alone.
-    LowDisk = 30,
-    FullDisk = 40,
-    Damaged = 50,
-    /// It starts or stops, or its data is in doubt.
-    Unsettled = 60,
-    /// It takes no part in Raft.
+pub(super) enum Eligibility {
+    Eligible = 0,
+    /// It can append to its log, but clients cannot reach it or it accepts only deletes.
+    Impaired = 30,
+    /// Its disk is full, stalled or corrupt, or it is stopping.
+    CannotWrite = 60,
+    /// It was removed or has diverged.
     Excluded = 70,
-}
-
-impl Fitness {
-    /// A number of a later version counts as the next worse one.
-    fn of(number: u8) -> Self {
-        let known = [Self::Sound, Self::Undialled, Self::SlowDisk, Self::LowDisk, Self::FullDisk, Self::Damaged, Self::Unsettled];
-        known.into_iter().find(|fitness| *fitness as u8 >= number).unwrap_or(Self::Excluded)
-    }
 }
 
 fn put_text(out: &mut Vec<u8>, text: Option<&str>) {
@@ -96,18 +81,8 @@ fn take_text(body: &mut &[u8]) -> Result<Option<String>, DecodeError> {
 }
 
 impl Introduction {
-    /// A node of the first version counts as sound.
-    pub(super) fn fitness(&self) -> Fitness {
-        self.report.as_ref().map_or(Fitness::Sound, |report| report.fitness)
-    }
-
-    /// What it knows of the other members.
-    pub(super) fn peers(&self) -> impl Iterator<Item = &PeerReport> {
-        self.report.iter().flat_map(|report| &report.peers)
-    }
-
     pub(super) fn peer(&self, id: u64) -> Option<&PeerReport> {
-        self.peers().find(|peer| peer.id == id)
+        self.peers.iter().find(|peer| peer.id == id)
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -121,87 +96,60 @@ impl Introduction {
         out.put_varint(self.cluster.into());
         out.put_varint(self.members.len() as u64);
         self.members.iter().for_each(|id| out.put_varint(*id));
-        if let Some(report) = &self.report {
-            out.put_varint(self.version.into());
-            report.encode(&mut out);
+        out.put_varint(VERSION);
+        put_text(&mut out, Some(self.state.as_str()));
+        put_text(&mut out, self.problem.as_deref());
+        out.push(self.eligibility as u8);
+        out.put_varint(self.term);
+        out.put_time(self.wall);
+        put_position(&mut out, self.position);
+        put_log_id(&mut out, self.durable.as_ref());
+        out.put_varint(self.peers.len() as u64);
+        for peer in &self.peers {
+            out.put_varint(peer.id);
+            put_text(&mut out, Some(&peer.url));
+            out.push(u8::from(peer.is_reachable));
+            put_text(&mut out, peer.dial_error.as_deref());
+            put_log_id(&mut out, peer.durable.as_ref());
         }
+        out.put_varint(u64::try_from(self.sync_delay.as_millis()).unwrap_or(u64::MAX));
         out.into()
     }
 
     pub(super) fn decode(mut body: &[u8]) -> Result<Self, DecodeError> {
         let body = &mut body;
-        let (id, is_member, applied) = (body.take_varint()?, body.take_u8()? != 0, body.take_varint()?);
-        let nodes = (0..body.take_varint()?).map(|_| Ok(text(body.take_bytes()?)?.to_owned()));
-        let nodes = nodes.collect::<Result<_, DecodeError>>()?;
-        let time = body.take_varint()?.cast_signed();
-        let time = (time > 0).then_some(Timestamp::from_micros(time));
-        let cluster = u32::try_from(body.take_varint()?).map_err(|_| DecodeError::OutOfRange)?;
-        let members = (0..body.take_varint()?).map(|_| body.take_varint()).collect::<Result<_, _>>()?;
-        let (version, report) = if body.is_empty() {
-            (FIRST_VERSION, None)
-        } else {
-            (u32::try_from(body.take_varint()?).unwrap_or(u32::MAX), Some(NodeReport::decode(body)?))
-        };
-        Ok(Self { id, is_member, applied, nodes, time, cluster, members, version, report })
-    }
-}
-
-impl NodeReport {
-    fn encode(&self, out: &mut Vec<u8>) {
-        put_text(out, Some(self.state.as_str()));
-        put_text(out, self.problem.as_deref());
-        out.push(self.fitness as u8);
-        out.put_varint(self.term);
-        out.put_time(self.wall);
-        put_position(out, self.position);
-        put_log_id(out, self.durable.as_ref());
-        out.put_varint(self.peers.len() as u64);
-        for peer in &self.peers {
-            out.put_varint(peer.id);
-            put_text(out, Some(&peer.url));
-            out.push(u8::from(peer.is_reachable));
-            put_text(out, peer.dial_error.as_deref());
-            put_log_id(out, peer.durable.as_ref());
-        }
-    }
-
-    fn decode(body: &mut &[u8]) -> Result<Self, DecodeError> {
-        let state = take_text(body)?.and_then(|name| StoreState::named(&name)).unwrap_or(StoreState::Unreachable);
-        let (problem, fitness, term, wall) = (take_text(body)?, Fitness::of(body.take_u8()?), body.take_varint()?, body.take_time()?);
-        let position = take_position(body)?;
-        let durable = take_log_id(body)?;
-        let peers = (0..body.take_varint()?).map(|_| {
+        let peer = |body: &mut &[u8]| {
             let (id, url, is_reachable) = (body.take_varint()?, take_text(body)?.unwrap_or_default(), body.take_u8()? != 0);
             Ok(PeerReport { id, url, is_reachable, dial_error: take_text(body)?, durable: take_log_id(body)? })
-        });
-        Ok(Self { state, problem, fitness, term, wall, position, durable, peers: peers.collect::<Result<_, DecodeError>>()? })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::{messages::VERSION, raft_types::log_id};
-
-    #[test]
-    fn an_introduction_grows_at_its_end_alone() {
-        let first = Introduction::decode(b"\x07\x01\x09\x01\x02n1\x00\x05\x02\x07\x08").expect("as the first version writes it");
-        assert_eq!((first.id, first.applied, first.cluster, &first.members[..]), (7, 9, 5, &[7, 8][..]));
-        assert_eq!((first.version, first.fitness()), (FIRST_VERSION, Fitness::Sound));
-        let peer =
-            PeerReport { id: 8, url: "n2".into(), is_reachable: true, dial_error: Some("refused".into()), durable: Some(log_id(2, 3)) };
-        let report = NodeReport {
-            state: StoreState::DiskFull,
-            problem: Some("full".into()),
-            fitness: Fitness::LowDisk,
-            term: 2,
-            wall: Timestamp::from_micros(1),
-            position: Position::default(),
-            durable: None,
-            peers: vec![peer],
         };
-        let present = Introduction { version: VERSION, report: Some(report), ..first.clone() };
-        assert!(present.encode().starts_with(&first.encode()));
-        assert_eq!(Introduction::decode(&[&present.encode()[..], b"of a later version"].concat()), Ok(present));
+        Ok(Self {
+            id: body.take_varint()?,
+            is_member: body.take_u8()? != 0,
+            applied: body.take_varint()?,
+            nodes: (0..body.take_varint()?).map(|_| Ok(take_text(body)?.unwrap_or_default())).collect::<Result<_, DecodeError>>()?,
+            time: Some(body.take_varint()?.cast_signed()).filter(|time| *time > 0).map(Timestamp::from_micros),
+            cluster: u32::try_from(body.take_varint()?).map_err(|_| DecodeError::OutOfRange)?,
+            members: (0..body.take_varint()?).map(|_| body.take_varint()).collect::<Result<_, _>>()?,
+            // The message version precedes the state. Nothing depends on it yet.
+            state: body
+                .take_varint()
+                .and_then(|_| take_text(body))?
+                .and_then(|name| StoreState::named(&name))
+                .unwrap_or(StoreState::Unreachable),
+            problem: take_text(body)?,
+            eligibility: match body.take_u8()? {
+                // Message version 2 reports a slow disk as 20.
+                0 | 20 => Eligibility::Eligible,
+                1..=30 => Eligibility::Impaired,
+                31..=60 => Eligibility::CannotWrite,
+                _ => Eligibility::Excluded,
+            },
+            term: body.take_varint()?,
+            wall: body.take_time()?,
+            position: take_position(body)?,
+            durable: take_log_id(body)?,
+            peers: (0..body.take_varint()?).map(|_| peer(body)).collect::<Result<_, DecodeError>>()?,
+            sync_delay: Duration::from_millis(body.take_varint().unwrap_or(0)),
+        })
     }
 }

@@ -8,34 +8,23 @@ use std::{sync::Arc, time::Duration};
 use openraft::{ServerState, async_runtime::WatchReceiver as _};
 use tokio::task::JoinHandle;
 
-use super::{leader::Leader, member::Member, replica::Replica};
-use crate::{mutant, writer::Writer};
-
-/// A leadership that could not begin is tried again after so long.
-const PAUSE: Duration = Duration::from_millis(50);
+use super::{leader::Leader, member::Member, replica::Replica, timing::RETRY_PAUSE};
+use crate::{mutant, store_time::StoreTime, writer::Writer};
 
 impl<E: Replica> Member<E> {
     /// Notes who leads, until the node stops.
     pub(super) async fn follow_leader(self: Arc<Self>) {
-        let mut metrics = self.raft.server_metrics();
+        let (mut metrics, mut voted) = (self.raft.server_metrics(), self.log.raft_log.watch_vote());
         loop {
-            let leader = {
-                let now = metrics.borrow_watched();
-                let term = now.vote.leader_id.term;
-                match now.current_leader {
-                    Some(id) if id == self.id => {
-                        if now.state == ServerState::Leader {
-                            Leader::Here(term)
-                        } else {
-                            Leader::None
-                        }
-                    }
-                    Some(id) => {
-                        now.membership_config.get_node(&id).map_or(Leader::None, |node| Leader::There { id, url: node.addr.clone(), term })
-                    }
-                    None => Leader::None,
-                }
+            let now = metrics.borrow_watched().clone();
+            let term = now.vote.leader_id.term;
+            // Raft's metrics do not change while it waits for a stalled disk to store a vote. The log has the new term before the sync.
+            let leader = match now.current_leader.filter(|_| self.log.raft_log.term() <= term) {
+                Some(id) if id == self.id => (now.state == ServerState::Leader).then_some(Leader::Here(term)),
+                Some(id) => now.membership_config.get_node(&id).map(|node| Leader::There { id, url: node.addr.clone(), term }),
+                None => None,
             };
+            let leader = leader.unwrap_or_default();
             self.leader.send_if_modified(|known| {
                 let is_new = *known != leader;
                 if is_new {
@@ -47,7 +36,7 @@ impl<E: Replica> Member<E> {
             });
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return },
-                () = self.stopping.cancelled() => return,
+                _ = voted.changed() => {}
             }
         }
     }
@@ -65,13 +54,13 @@ impl<E: Replica> Member<E> {
                     _ => return,
                 },
             };
-            if self.impediment().is_some() {
-                tokio::time::sleep(PAUSE).await;
-                continue;
+            if self.clock.now().is_none() {
+                self.poll_round().await;
             }
             let is_caught_up = async { self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term) };
-            if !mutant::is("leads-before-it-caught-up") && !is_caught_up.await {
-                tokio::time::sleep(PAUSE).await;
+            if self.impediment().is_some() || self.clock.now().is_none() || !(mutant::is("leads-before-it-caught-up") || is_caught_up.await)
+            {
+                tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
             // What the one before was waiting for is decided by now.
@@ -79,14 +68,14 @@ impl<E: Replica> Member<E> {
                 let _ = ending.await;
             }
             self.log.lead(term);
-            let (engine, clock) = (Arc::clone(&self.engine), Arc::clone(&self.clock));
-            let counted = self.agree_on_time().await;
-            let started = tokio::task::spawn_blocking(move || Writer::start(&engine, clock, counted, reclaim_every)).await;
+            self.correct_clock();
+            let (engine, time) = (Arc::clone(&self.engine), StoreTime::new(Arc::clone(&self.clock.machine), self.engine.position().stamp));
+            let started = tokio::task::spawn_blocking(move || Writer::start(&engine, time, None, reclaim_every)).await;
             let writer = match started {
                 Ok(Ok(writer)) => Arc::new(writer),
                 Ok(Err(error)) => {
                     tracing::warn!(%error, term, "this node leads the cluster, and can't order writes yet");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
                 }
                 Err(_) => return,
@@ -95,6 +84,7 @@ impl<E: Replica> Member<E> {
             tokio::select! {
                 _ = leader.wait_for(|leader| *leader != Leader::Here(term)) => {}
                 _ = writer.committer.failed() => {}
+                _ = self.exclusion.refused() => {}
                 () = self.stopping.cancelled() => {}
             }
             self.writer.send_replace(None);
@@ -111,6 +101,6 @@ async fn end<E: Replica>(mut writer: Arc<Writer<E>>) {
             Ok(last) => return drop(tokio::task::spawn_blocking(move || drop(last)).await),
             Err(held) => writer = held,
         }
-        tokio::time::sleep(PAUSE / 10).await;
+        tokio::time::sleep(RETRY_PAUSE / 10).await;
     }
 }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! An answer has the number of its call. Calls of the accepting end have the top bit set, and are made only after an offer of the dialling end:
-//! a keepalive frame whose body is the link's purpose. Nodes of version 1 make no offer, and pass over one.
+//! a keepalive frame whose body is the link's purpose.
 //!
 //! Both ends send keepalives. So a suspended or lost node is found out by its silence, and a large body over a slow line is not taken for that.
 
@@ -20,7 +20,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use kvstore_storage::Reservation;
 use parking_lot::Mutex;
 use tokio::{
@@ -52,14 +52,13 @@ const KEEPALIVE_EVERY: Duration = Duration::from_millis(300);
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// A request or an answer.
-#[derive(Debug, Clone)]
-pub(crate) struct Frame {
+struct Frame {
     call: u64,
-    pub(crate) kind: u8,
-    pub(crate) body: Bytes,
+    kind: u8,
+    body: Bytes,
 }
 
-/// A call has no answer.
+/// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
     /// The other node did not get it.
@@ -68,12 +67,15 @@ pub(crate) enum CallError {
     /// The other node may have done what it was asked for.
     #[error("the connection ended before the answer came")]
     Lost,
+    /// The other node responded with this error.
+    #[error("{0}")]
+    Rejected(String),
 }
 
 /// The handler of other nodes' calls.
 #[async_trait]
 pub(crate) trait Answers: Send + Sync {
-    async fn answer(&self, kind: u8, body: Bytes) -> (u8, Bytes);
+    async fn answer(&self, kind: u8, body: Bytes) -> Result<Bytes, String>;
 
     /// Memory for a body that is about to come. Until there is some, nothing more is read of the link.
     async fn room_for(&self, kind: u8, bytes: u64) -> Option<Reservation>;
@@ -86,13 +88,6 @@ pub(crate) struct Endpoint {
     pub(crate) handler: OnceLock<Weak<dyn Answers>>,
     /// Ends all links.
     pub(crate) hang_up: CancellationToken,
-}
-
-/// How this node came by a connection.
-#[derive(Clone, Copy)]
-pub(crate) enum Side {
-    Dialled { purpose: u8 },
-    Accepted,
 }
 
 /// One end of a link, which closes when this is dropped.
@@ -115,17 +110,15 @@ struct LinkState {
 }
 
 impl Link {
-    pub(crate) fn start(stream: BoxStream, peer: u64, side: Side, endpoint: Arc<Endpoint>) -> Self {
+    /// `purpose` is set if this node dialled the connection.
+    pub(crate) fn start(stream: BoxStream, peer: u64, purpose: Option<u8>, endpoint: Arc<Endpoint>) -> Self {
         let (reader, writer) = tokio::io::split(stream);
         let (frames, queue) = mpsc::channel(QUEUE_MAX);
-        let direction = match side {
-            Side::Dialled { purpose } => {
-                // The queue is empty.
-                let _ = frames.try_send(Frame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() });
-                0
-            }
-            Side::Accepted => REVERSE,
-        };
+        if let Some(purpose) = purpose {
+            // The queue is empty.
+            let _ = frames.try_send(Frame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() });
+        }
+        let direction = if purpose.is_some() { 0 } else { REVERSE };
         let (pending, next_call) = (Mutex::new(Some(HashMap::new())), AtomicU64::new(direction + 1));
         let state = Arc::new(LinkState { frames, pending, next_call, direction, offer: OnceLock::new(), ended: CancellationToken::new() });
         let (mut task, ending) = (JoinSet::new(), Ending(Arc::clone(&state)));
@@ -154,15 +147,15 @@ impl Link {
     }
 
     /// Calls the other node.
-    pub(crate) async fn call(&self, kind: u8, body: Bytes) -> Result<Frame, CallError> {
+    pub(crate) async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, CallError> {
         let ended = || CallError::NotSent("the connection has ended".into());
-        let state = &*self.state;
-        let call = state.next_call.fetch_add(1, Ordering::Relaxed);
-        let (sender, answer) = oneshot::channel();
-        state.pending.lock().as_mut().ok_or_else(ended)?.insert(call, sender);
-        let _pending = PendingCall { state, call };
-        state.frames.send(Frame { call, kind, body }).await.map_err(|_| ended())?;
-        answer.await.map_err(|_| CallError::Lost)
+        // Nothing is awaited between registering and queueing the call, so its response or the end of the link always removes it again.
+        let permit = self.state.frames.reserve().await.map_err(|_| ended())?;
+        let (call, (sender, answer)) = (self.state.next_call.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        self.state.pending.lock().as_mut().ok_or_else(ended)?.insert(call, sender);
+        permit.send(Frame { call, kind, body });
+        let Frame { kind, body, .. } = answer.await.map_err(|_| CallError::Lost)?;
+        if kind == FAILED { Err(CallError::Rejected(String::from_utf8_lossy(&body).into_owned())) } else { Ok(body) }
     }
 }
 
@@ -176,36 +169,17 @@ impl Drop for Ending {
     }
 }
 
-/// Forgets a call whose caller goes away.
-struct PendingCall<'a> {
-    state: &'a LinkState,
-    call: u64,
-}
-
-impl Drop for PendingCall<'_> {
-    fn drop(&mut self) {
-        self.state.take_pending(self.call);
-    }
-}
-
 impl LinkState {
-    fn take_pending(&self, call: u64) -> Option<oneshot::Sender<Frame>> {
-        self.pending.lock().as_mut()?.remove(&call)
-    }
-
     /// Delivers answers, and answers calls, several at a time, until the connection ends or is silent.
     async fn receive(&self, mut reader: ReadHalf<BoxStream>, endpoint: &Endpoint) -> io::Result<()> {
         let mut buffer = BytesMut::with_capacity(64 << 10);
         let mut calls = JoinSet::new();
         loop {
-            let head = take(&mut reader, &mut buffer, HEAD_BYTES).await?;
-            let (length, rest) = head.split_first_chunk::<4>().ok_or(io::ErrorKind::InvalidData)?;
-            let (call, kind) = rest.split_first_chunk::<8>().ok_or(io::ErrorKind::InvalidData)?;
-            let (length, call) = (u32::from_le_bytes(*length) as usize, u64::from_le_bytes(*call));
+            let mut head = take(&mut reader, &mut buffer, HEAD_BYTES).await?;
+            let (length, call, kind) = (head.get_u32_le() as usize, head.get_u64_le(), head.get_u8());
             if length > FRAME_BYTES_MAX {
                 return Err(io::ErrorKind::InvalidData.into());
             }
-            let kind = kind.first().copied().unwrap_or(KEEPALIVE);
             if kind == KEEPALIVE {
                 if let Some(purpose) = take(&mut reader, &mut buffer, length).await?.first() {
                     self.offer.get_or_init(|| *purpose);
@@ -213,17 +187,21 @@ impl LinkState {
             } else if call & REVERSE == self.direction {
                 let body = take(&mut reader, &mut buffer, length).await?;
                 // The caller may have given up.
-                let _ = self.take_pending(call).map(|caller| caller.send(Frame { call, kind, body }));
+                let _ = self
+                    .pending
+                    .lock()
+                    .as_mut()
+                    .and_then(|pending| pending.remove(&call))
+                    .map(|caller| caller.send(Frame { call, kind, body }));
             } else {
                 let handler = endpoint.handler.get().and_then(Weak::upgrade);
                 let room = if let Some(handler) = &handler { handler.room_for(kind, length as u64).await } else { None };
                 let (body, frames) = (take(&mut reader, &mut buffer, length).await?, self.frames.clone());
                 calls.spawn(async move {
                     let _room = room;
-                    let (kind, body) = match handler {
-                        Some(handler) => handler.answer(kind, body).await,
-                        None => (FAILED, "the node is starting".into()),
-                    };
+                    let answer =
+                        if let Some(handler) = handler { handler.answer(kind, body).await } else { Err("the node is starting".into()) };
+                    let (kind, body) = answer.map_or_else(|reason| (FAILED, reason.into()), |body| (kind, body));
                     // The link may have ended.
                     let _ = frames.send(Frame { call, kind, body }).await;
                 });
@@ -236,35 +214,21 @@ impl LinkState {
 async fn take(reader: &mut ReadHalf<BoxStream>, buffer: &mut BytesMut, length: usize) -> io::Result<Bytes> {
     buffer.reserve(length.saturating_sub(buffer.len()));
     while buffer.len() < length {
-        more(reader, buffer).await?;
+        if timeout(SILENCE_MAX, reader.read_buf(buffer)).await?? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
     }
     Ok(buffer.split_to(length).freeze())
-}
-
-async fn more(reader: &mut ReadHalf<BoxStream>, buffer: &mut BytesMut) -> io::Result<()> {
-    buffer.reserve(1);
-    match timeout(SILENCE_MAX, reader.read_buf(buffer)).await {
-        Ok(Ok(0)) => Err(io::ErrorKind::UnexpectedEof.into()),
-        Ok(read) => read.map(drop),
-        Err(_) => Err(io::ErrorKind::TimedOut.into()),
-    }
 }
 
 async fn send(writer: WriteHalf<BoxStream>, mut queue: mpsc::Receiver<Frame>) -> io::Result<()> {
     let mut writer = BufWriter::with_capacity(64 << 10, writer);
     loop {
-        let next = match queue.try_recv() {
-            Ok(frame) => Some(frame),
-            Err(_) => {
-                writer.flush().await?;
-                match timeout(KEEPALIVE_EVERY, queue.recv()).await {
-                    Ok(Some(frame)) => Some(frame),
-                    Ok(None) => return Ok(()),
-                    Err(_) => None,
-                }
-            }
-        };
-        let Frame { call, kind, body } = next.unwrap_or(Frame { call: 0, kind: KEEPALIVE, body: Bytes::new() });
+        if queue.is_empty() {
+            writer.flush().await?;
+        }
+        let keepalive = Some(Frame { call: 0, kind: KEEPALIVE, body: Bytes::new() });
+        let Some(Frame { call, kind, body }) = timeout(KEEPALIVE_EVERY, queue.recv()).await.unwrap_or(keepalive) else { return Ok(()) };
         writer.write_all(&u32::try_from(body.len()).map_err(io::Error::other)?.to_le_bytes()).await?;
         writer.write_all(&call.to_le_bytes()).await?;
         writer.write_all(&[kind]).await?;

@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 
 use super::raft_types::{LogId, log_id};
 
-pub(crate) const FILE: &str = "LOG_ENDS";
+const FILE: &str = "LOG_ENDS";
 
-pub(super) struct LogEnds {
+pub(crate) struct LogEnds {
     ends: Mutex<BTreeMap<u64, LogId>>,
     /// The text of the file. Held while it is written.
     saved: Mutex<String>,
@@ -37,13 +37,15 @@ impl LogEnds {
         self.ends.lock().get(&id).copied()
     }
 
-    /// Raises the ends of members, and forgets those of former ones.
-    pub(super) fn raise(&self, members: &[u64], ends: impl Iterator<Item = (u64, LogId)>) {
-        let mut known = self.ends.lock();
-        for (id, end) in ends {
-            known.entry(id).and_modify(|known| *known = end.max(*known)).or_insert(end);
+    pub(super) fn raise(&self, id: u64, end: Option<LogId>) {
+        if let Some(end) = end {
+            self.ends.lock().entry(id).and_modify(|known| *known = end.max(*known)).or_insert(end);
         }
-        known.retain(|id, _| members.contains(id));
+    }
+
+    /// Forgets the log ends of former members.
+    pub(super) fn retain(&self, is_member: impl Fn(u64) -> bool) {
+        self.ends.lock().retain(|id, _| is_member(*id));
     }
 
     /// Writes the file where something has changed. Blocks. After a failure the next call tries again.

@@ -1,18 +1,10 @@
 //! `Member`: a node of a cluster. It applies what the nodes have agreed on, has the leader order its clients' writes, and orders those of all
 //! while it leads itself.
 
-use std::{
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use kvstore_storage::{Budget, Clock, Reason, StoreError};
+use kvstore_storage::{Budget, Reason, Shortage, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 use openraft::{Instant as _, async_runtime::WatchReceiver as _};
 use parking_lot::Mutex;
@@ -24,28 +16,27 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     batch_codec::{Answer, Sent, decode_answer, encode_batch, encode_restore},
+    clock::ClusterClock,
     contacts::Contacts,
     exclusion::Exclusion,
     intake::Intake,
     leader::Leader,
     link::CallError,
     log_ends::LogEnds,
-    messages::{FAILED, RESTORE, TIMED_WRITE, WRITE, version_of},
+    messages::{RESTORE, WRITE},
     peers::{Peers, Purpose},
     quorum_log::QuorumLog,
-    readiness::Readiness,
+    raft_types::{StoredMembership, Vote},
+    read_rounds::ReadRounds,
     replica::Replica,
     snapshot::Snapshots,
     state_machine::{Raft, StateMachine},
+    timing::{RETRY_PAUSE, Timing},
 };
-use crate::{limits::LEADER_WAIT_MS_MAX, mutant, reads::Reads, writer::Writer};
+use crate::{mutant, reads::Reads, writer::Writer};
 
 /// How long the answer to a write waits until this node has applied it too.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
-/// A leader that no majority has answered for this long has lost it.
-const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(2);
-/// Between two tries, where nothing tells that it is time for the next.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Says why new connections to this node fail, while they do.
 pub type ListenerProblem = Arc<dyn Fn() -> Option<String> + Send + Sync>;
@@ -62,22 +53,18 @@ pub(crate) struct Member<E: Replica> {
     pub(super) intake: Intake,
     pub(super) contacts: Contacts,
     pub(super) exclusion: Exclusion,
-    pub(super) log_ends: LogEnds,
-    pub(super) readiness: Readiness,
-    /// Its data directory.
-    pub(super) root: PathBuf,
+    pub(super) log_ends: Arc<LogEnds>,
+    pub(super) read_rounds: ReadRounds,
+    pub(super) timing: Timing,
+    pub(super) clock: ClusterClock,
     /// What keeps the first formation of the cluster.
     pub(super) awaited: Mutex<Option<String>>,
-    /// How far the clock of this machine is ahead of the cluster's time, in microseconds, once that is known.
-    pub(super) clock_ahead: Mutex<Option<i64>>,
     /// Held while this node changes the voters.
     pub(super) changing_voters: tokio::sync::Mutex<()>,
-    /// Set once the first round of polls is checked (`divergence.rs`).
-    pub(super) vetted: CancellationToken,
-    /// It has ended its work in order to be opened again.
-    pub(super) is_reopening: AtomicBool,
-    /// It counts the time of the cluster: that of its leader.
-    pub(super) clock: Arc<dyn Clock>,
+    /// The last leader whose log was checked for a fork (`divergence.rs`).
+    pub(super) checked_leader: Mutex<Option<Vote>>,
+    /// Set while no responding majority has enough disk space. Only deletes are accepted then.
+    pub(super) quorum_shortage: Mutex<Option<Shortage>>,
     /// Memory for what is in flight.
     pub(super) budget: Budget,
     pub(super) leader: watch::Sender<Leader>,
@@ -89,135 +76,128 @@ pub(crate) struct Member<E: Replica> {
     pub(super) listener_problem: Option<ListenerProblem>,
 }
 
-/// A write that can be tried at one node after the other.
-struct Request<'a, E: Replica, T> {
-    /// Sent twice, it is applied once.
-    is_repeatable: bool,
-    kind: u8,
-    /// Its size, about.
-    bytes: u64,
-    encode: &'a (dyn Fn() -> Bytes + Send + Sync),
-    apply: &'a (dyn Fn(Arc<Writer<E>>) -> BoxFuture<'a, Result<T, StoreError>> + Send + Sync),
-}
-
 impl<E: Replica> Member<E> {
     /// Has the leader order a batch, wherever it is.
     pub(crate) async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        let request = Request {
-            is_repeatable: batch.idempotency().is_some(),
-            kind: if batch.has_whole_seconds() { WRITE } else { TIMED_WRITE },
-            bytes: batch.weight() as u64,
-            encode: &|| encode_batch(&batch),
-            apply: &|writer| Box::pin(async { self.write_here(writer, Arc::clone(&batch)).await }),
-        };
-        self.submit(request).await
+        let forward = |leader| self.forward(leader, WRITE, batch.weight(), || encode_batch(&batch));
+        self.submit(batch.idempotency().is_some(), || self.write_here(Arc::clone(&batch)), forward).await
     }
 
     /// The same for entries that are restored: those that are there already are not written again.
     pub(crate) async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
-        let request = Request {
-            is_repeatable: true,
-            kind: RESTORE,
-            bytes: batch.weight() as u64,
-            encode: &|| encode_restore(&batch),
-            apply: &|writer| Box::pin(async { self.restore_here(writer, Arc::clone(&batch)).await }),
-        };
-        self.submit(request).await
+        let forward = |leader| self.forward(leader, RESTORE, batch.weight(), || encode_restore(&batch));
+        self.submit(true, || self.restore_here(Arc::clone(&batch)), forward).await
     }
 
-    pub(super) async fn write_here(&self, writer: Arc<Writer<E>>, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        if !batch.only_deletes() {
-            self.check_room_of_majority()?;
+    pub(super) async fn write_here(&self, batch: Arc<WriteBatch>) -> Answer<Outcome> {
+        self.with_writer(batch.only_deletes(), |writer| async move { writer.write(batch, &self.reads).await }).await
+    }
+
+    pub(super) async fn restore_here(&self, batch: Arc<RestoreBatch>) -> Answer<RestoreOutcome> {
+        self.with_writer(false, |writer| async move { writer.restore(batch).await }).await
+    }
+
+    async fn with_writer<T, F>(&self, only_deletes: bool, write: impl FnOnce(Arc<Writer<E>>) -> F) -> Answer<T>
+    where
+        F: Future<Output = Result<T, StoreError>>,
+    {
+        let Some(writer) = self.own_writer() else { return Answer::NotLeading };
+        if let Some(shortage) = self.quorum_shortage.lock().clone().filter(|_| !only_deletes) {
+            return Answer::Done(Err(shortage.into()));
         }
-        writer.write(batch, &self.reads).await.map_err(|error| self.blame_quorum(error))
+        // A write that an ending writer rejects was not applied, so it may be sent to the next leader.
+        let is_ending = |reason| matches!(reason, Reason::NoLeader | Reason::StoreFailed | Reason::ShuttingDown);
+        match write(writer).await {
+            Err(error) if error.refused_for().is_some_and(is_ending) => Answer::NotLeading,
+            done => Answer::Done(done.map_err(|error| self.blame_quorum(error))),
+        }
     }
 
-    pub(super) async fn restore_here(&self, writer: Arc<Writer<E>>, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
-        self.check_room_of_majority()?;
-        writer.restore(batch).await.map_err(|error| self.blame_quorum(error))
+    /// The membership that is in effect here.
+    pub(super) fn membership(&self) -> Arc<StoredMembership> {
+        Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config)
     }
 
-    /// Keeps the disks of the others from running full, as the writer does with this node's.
-    fn check_room_of_majority(&self) -> Result<(), StoreError> {
-        let voters = || self.membership().voter_ids().collect();
-        Ok(self.log.raft_log.followers().check_room(voters)?)
+    pub(super) fn voters(&self) -> Vec<u64> {
+        self.membership().voter_ids().collect()
     }
 
-    /// Ends this node's work, for a store that is opened again in the same process.
-    pub(super) fn reopen(&self, reason: String) {
-        self.is_reopening.store(true, Ordering::Release);
-        self.state.fail(reason);
+    /// Whether a node is a voter or a learner.
+    pub(super) fn knows(&self, id: u64) -> bool {
+        self.membership().get_node(&id).is_some()
+    }
+
+    /// The number of this node's cluster, or 0 until it has joined one.
+    pub(super) fn cluster(&self) -> u32 {
+        self.log.feed.end().store
+    }
+
+    pub(super) fn leads(&self) -> bool {
+        matches!(*self.leader.borrow(), Leader::Here(_))
     }
 
     /// This node's writer, while it leads and may serve.
     pub(super) fn own_writer(&self) -> Option<Arc<Writer<E>>> {
         let writer = self.writer.borrow().clone()?;
-        (self.leads() && !self.exclusion.keeps_out() && !self.state.is_in_doubt()).then_some(writer)
+        (self.leads() && self.exclusion.refusal().is_none()).then_some(writer)
     }
 
     /// The committer can't tell a missing majority from a slow disk: corrects its reason where no majority has answered lately.
     fn blame_quorum(&self, error: StoreError) -> StoreError {
         let acknowledged = self.raft.metrics().borrow_watched().last_quorum_acked;
         match error.refused_for() {
-            _ if acknowledged.is_some_and(|at| at.elapsed() < QUORUM_SILENCE_MAX) => error,
+            _ if acknowledged.is_some_and(|at| at.elapsed() < self.timing.request() / 2) => error,
             Some(Reason::WriteQueueFull | Reason::WriteQueueTimeout | Reason::WriteStalled) => Reason::NoMajority.into(),
             None if !error.is_not_applied() => Reason::NoMajority.outcome_unknown("the write was proposed, and not confirmed"),
             _ => error,
         }
     }
 
-    async fn submit<T: Sent>(&self, request: Request<'_, E, T>) -> Result<T, StoreError> {
-        let deadline = Instant::now() + Duration::from_millis(LEADER_WAIT_MS_MAX);
-        let (mut leader, mut writer) = (self.leader.subscribe(), self.writer.subscribe());
-        let mut uncertain = None;
+    /// Tries a write here or at the leader until it has an outcome. A repeatable write is applied only once, however often it is sent.
+    async fn submit<T, H, F>(
+        &self,
+        is_repeatable: bool,
+        here: impl Fn() -> H,
+        forward: impl Fn((u64, String)) -> F,
+    ) -> Result<T, StoreError>
+    where
+        H: Future<Output = Answer<T>>,
+        F: Future<Output = Answer<T>>,
+    {
+        let (deadline, mut uncertain) = (Instant::now() + self.timing.request(), None);
         loop {
             if let Some(reason) = self.impediment() {
                 return Err(uncertain.unwrap_or_else(|| reason.into()));
             }
-            let at = leader.borrow_and_update().clone();
-            let own = writer.borrow_and_update().clone();
-            let answer = match (at, own) {
-                (Leader::Here(_), Some(writer)) => from_writer((request.apply)(writer).await),
-                (Leader::There { id, url, .. }, _) => self.forward(id, &url, &request).await,
-                _ => Answer::NotLeading,
-            };
+            let leader = self.leader.borrow().clone();
+            let answer = if let Leader::There { id, url, .. } = leader { forward((id, url)).await } else { here().await };
             match answer {
-                Answer::Done(Err(error @ StoreError::Unknown(_))) if request.is_repeatable => uncertain = Some(error),
+                Answer::Done(Err(error @ StoreError::Unknown(_))) if is_repeatable => uncertain = Some(error),
                 // That a repeat was not applied says nothing of the first try.
                 Answer::Done(Err(error)) => return Err(uncertain.unwrap_or(error)),
                 Answer::Done(done) => return done,
                 Answer::NotLeading => {}
             }
             if Instant::now() >= deadline {
-                let leader = self.leader.borrow().clone();
-                if matches!(leader, Leader::There { id, .. } if self.peers.version(id) < version_of(request.kind)) {
-                    return Err(uncertain.unwrap_or(Reason::LeaderOutdated.into()));
-                }
                 return Err(uncertain.unwrap_or_else(|| self.refusal()));
             }
-            tokio::select! {
-                _ = leader.changed() => {}
-                _ = writer.changed() => {}
-                () = tokio::time::sleep(RETRY_PAUSE) => {}
-            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    async fn forward<T: Sent>(&self, id: u64, url: &str, request: &Request<'_, E, T>) -> Answer<T> {
-        let Some(_room) = self.budget.reserve(request.bytes) else {
+    async fn forward<T: Sent>(&self, (id, url): (u64, String), kind: u8, bytes: usize, encode: impl FnOnce() -> Bytes) -> Answer<T> {
+        let Some(_room) = self.budget.reserve(bytes as u64) else {
             return Answer::Done(Err(Reason::MemoryFull.into()));
         };
-        match self.peers.call(id, url, Purpose::Writes, request.kind, (request.encode)()).await {
+        match self.peers.call(id, &url, Purpose::Writes, kind, encode()).await {
             // The leader could not read the call, and has done nothing: it has an older version, which lacks this form of write.
-            Ok(answer) if answer.kind == FAILED => {
-                Answer::Done(Err(Reason::LeaderOutdated.caused_by(String::from_utf8_lossy(&answer.body))))
-            }
-            Ok(answer) => match decode_answer(answer.body) {
+            Err(CallError::Rejected(reason)) => Answer::Done(Err(Reason::LeaderOutdated.caused_by(reason))),
+            Ok(answer) => match decode_answer(&answer) {
                 Ok((answer, applied)) => {
                     // So that the client finds here what it wrote here, also by reads that ask no other node.
                     let mut here = self.state.applied();
                     let _ = timeout(CATCH_UP_MAX, here.wait_for(|here| *here >= applied)).await;
-                    if let Answer::Done(Err(error)) = answer { Answer::Done(Err(error.at_node(url))) } else { answer }
+                    if let Answer::Done(Err(error)) = answer { Answer::Done(Err(error.at_node(&url))) } else { answer }
                 }
                 Err(error) => Answer::Done(Err(Reason::LeaderUnreachable.outcome_unknown(format!("its answer: {error}")))),
             },
@@ -225,15 +205,5 @@ impl<E: Replica> Member<E> {
             Err(CallError::Lost) if mutant::is("errors-mean-not-applied") => Answer::NotLeading,
             Err(error @ CallError::Lost) => Answer::Done(Err(Reason::LeaderUnreachable.outcome_unknown(error))),
         }
-    }
-}
-
-/// What a writer refuses since it is ending was not applied, and may go elsewhere.
-pub(super) fn from_writer<T>(done: Result<T, StoreError>) -> Answer<T> {
-    match done {
-        Err(error) if matches!(error.refused_for(), Some(Reason::NoLeader | Reason::StoreFailed | Reason::ShuttingDown)) => {
-            Answer::NotLeading
-        }
-        done => Answer::Done(done),
     }
 }

@@ -7,10 +7,11 @@
 mod answering;
 mod batch_codec;
 mod begin;
-mod cluster_time;
+mod clock;
 mod codec;
 mod contacts;
 mod divergence;
+mod election;
 mod exclusion;
 mod followers;
 mod formation;
@@ -30,7 +31,6 @@ mod messages;
 mod monitor;
 mod network;
 mod parts_codec;
-mod passed_over;
 mod peers;
 mod polls;
 mod proposals;
@@ -38,17 +38,17 @@ mod quorum_log;
 mod raft_log;
 mod raft_types;
 mod read_barrier;
-mod readiness;
+mod read_rounds;
 mod replica;
 mod snapshot;
 mod state_machine;
 mod status;
 mod store;
 mod term_starts;
+mod timing;
 
 pub(crate) use self::{
     begin::{alone, catch_up, is_half_recovered, node_id, own_url, settle_alone},
-    log_ends::FILE as LOG_ENDS,
     proposals::Proposals,
     quorum_log::QuorumLog,
     raft_log::{RaftLog, check as check_log},
@@ -56,6 +56,7 @@ pub(crate) use self::{
     replica::{CopyOrigin, Replica},
     state_machine::StateMachine,
     store::{ClusterStore, Parts},
+    timing::Timing,
 };
 /// The folder of a cluster's log in a data directory.
 pub(crate) const RAFT: &str = "raft";

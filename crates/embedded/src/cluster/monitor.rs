@@ -5,52 +5,41 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use kvstore_storage::{ClusterStatus, MemberRole};
 use metrics::gauge;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
-use super::{
-    divergence::{LeaderChecks, VETTING_MAX},
-    handover::HandoverPace,
-    member::Member,
-    replica::Replica,
-};
+use super::{member::Member, replica::Replica, timing::POLL_INTERVAL};
 
-const POLL_EVERY: Duration = Duration::from_millis(400);
 const UPKEEP_EVERY: Duration = Duration::from_secs(1);
 
 impl<E: Replica> Member<E> {
-    /// Starts the loops, which end as the node stops.
-    pub(super) fn start_monitor(self: &Arc<Self>) {
-        let stopping = || self.stopping.clone();
-        tokio::spawn(stopping().run_until_cancelled_owned(Arc::clone(self).watch_members()));
-        tokio::spawn(stopping().run_until_cancelled_owned(Arc::clone(self).watch_links()));
-        tokio::spawn(stopping().run_until_cancelled_owned(Arc::clone(self).upkeep()));
+    /// Runs a background task until the node stops.
+    pub(super) fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
+        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task(Arc::clone(self))));
     }
 
-    async fn watch_members(self: Arc<Self>) {
+    pub(super) async fn watch_members(self: Arc<Self>) {
         // Raft has published its membership once it answers.
         let _ = self.raft.is_initialized().await;
-        let (mut checks, mut pace, mut labelled) = (LeaderChecks::default(), HandoverPace::default(), BTreeSet::new());
-        let begun = Instant::now();
+        let mut labelled = BTreeSet::new();
         loop {
-            let answers = self.poll_round().await;
-            self.exclusion.note_membership(self.log.feed.end().store, &self.occupants(&answers).await);
-            if self.check_data(&answers, &mut checks).await || begun.elapsed() > VETTING_MAX {
-                self.vetted.cancel();
+            if let Some(index) = self.state.misplaced() {
+                self.exclusion.raise_alarm(&format!("entry {index} of the log was decided on another state than it has"));
             }
-            self.place_lead(&mut pace).await;
+            self.poll_round().await;
+            gauge!("kvstore_cluster_diverged").set(u8::from(self.exclusion.has_diverged()));
             publish(&self.cluster_status(), self.log.raft_log.sync_delay(), &mut labelled);
-            sleep(POLL_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn watch_links(self: Arc<Self>) {
+    pub(super) async fn watch_links(self: Arc<Self>) {
         loop {
             self.keep_links().await;
-            sleep(POLL_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn upkeep(self: Arc<Self>) {
+    pub(super) async fn upkeep(self: Arc<Self>) {
         loop {
             let member = Arc::clone(&self);
             let looked = tokio::task::spawn_blocking(move || {
@@ -83,7 +72,8 @@ pub(super) fn describe_metrics() {
     metrics::describe_gauge!("kvstore_cluster_lag_entries", "Entries of the log that a member is behind.");
     metrics::describe_gauge!("kvstore_cluster_node_reachable", "1 where a member answers this node.");
     metrics::describe_gauge!("kvstore_cluster_sync_delay_seconds", "How long an append to this node's log waits for the disk.");
-    metrics::describe_counter!("kvstore_cluster_misplaced_total", "Entries of the log that were passed over.");
+    metrics::describe_counter!("kvstore_cluster_misplaced_total", "Log entries that did not match this node's state.");
+    metrics::describe_gauge!("kvstore_cluster_diverged", "1 if this node has diverged from its cluster and waits for an operator.");
     metrics::counter!("kvstore_cluster_leader_changes_total").increment(0);
     metrics::counter!("kvstore_cluster_misplaced_total").increment(0);
 }

@@ -11,34 +11,22 @@ use super::codec::text;
 pub(super) type Decoded<T> = Result<T, DecodeError>;
 
 /// Bytes that are read from the front. Values stay slices of them.
-pub(super) struct Body {
-    pub(super) all: Bytes,
-    pub(super) at: usize,
+pub(super) struct Body<'a> {
+    all: &'a Bytes,
+    pub(super) rest: &'a [u8],
 }
 
-impl Body {
-    pub(super) const fn new(all: Bytes) -> Self {
-        Self { all, at: 0 }
+impl<'a> Body<'a> {
+    pub(super) fn new(all: &'a Bytes) -> Self {
+        Self { all, rest: all }
     }
 
-    pub(super) fn take<T>(&mut self, take: impl FnOnce(&mut &[u8]) -> Decoded<T>) -> Decoded<T> {
-        let before = self.all.get(self.at..).ok_or(DecodeError::Truncated)?;
-        let mut rest = before;
-        let taken = take(&mut rest)?;
-        self.at += before.len() - rest.len();
-        Ok(taken)
-    }
-
-    pub(super) fn bytes(&mut self) -> Decoded<Bytes> {
-        let length = self.size()?;
-        let end = self.at.checked_add(length).filter(|end| *end <= self.all.len()).ok_or(DecodeError::Truncated)?;
-        let bytes = self.all.slice(self.at..end);
-        self.at = end;
-        Ok(bytes)
+    pub(super) fn text(&mut self) -> Decoded<&'a str> {
+        text(self.rest.take_bytes()?)
     }
 
     pub(super) fn number(&mut self) -> Decoded<u64> {
-        self.take(|rest| rest.take_varint())
+        self.rest.take_varint()
     }
 
     /// A number that counts or places something in memory.
@@ -47,23 +35,23 @@ impl Body {
     }
 
     pub(super) fn tag(&mut self) -> Decoded<u8> {
-        self.take(|rest| rest.take_u8())
+        self.rest.take_u8()
     }
 
     pub(super) fn key(&mut self) -> Decoded<Key> {
-        Key::from_stored(&self.bytes()?).map_err(|_| DecodeError::OutOfRange)
+        Key::from_stored(self.rest.take_bytes()?).map_err(|_| DecodeError::OutOfRange)
     }
 
     pub(super) fn header(&mut self) -> Decoded<Header> {
-        self.take(Header::decode)
+        Header::decode(&mut self.rest)
     }
 
     pub(super) fn value(&mut self) -> Decoded<Value> {
-        let media_type = match text(&self.bytes()?)? {
+        let media_type = match self.text()? {
             "" => None,
             named => Some(MediaType::new(named).map_err(|_| DecodeError::OutOfRange)?),
         };
-        Ok(Value::from_stored(self.bytes()?, media_type))
+        Ok(Value::from_stored(self.all.slice_ref(self.rest.take_bytes()?), media_type))
     }
 
     pub(super) fn list<T>(&mut self, mut take: impl FnMut(&mut Self) -> Decoded<T>) -> Decoded<Vec<T>> {
@@ -85,12 +73,12 @@ pub(super) fn put_optional_header(out: &mut Vec<u8>, header: Option<&Header>) {
     }
 }
 
-pub(super) fn take_optional_header(body: &mut Body) -> Decoded<Option<Header>> {
+pub(super) fn take_optional_header(body: &mut Body<'_>) -> Decoded<Option<Header>> {
     if body.tag()? == 0 { Ok(None) } else { body.header().map(Some) }
 }
 
 /// A time to live, or none.
-pub(super) fn take_ttl(body: &mut Body) -> Decoded<Option<Ttl>> {
+pub(super) fn take_ttl(body: &mut Body<'_>) -> Decoded<Option<Ttl>> {
     let ttl = Some(body.number()?).filter(|ttl| *ttl > 0).map(Ttl::from_code).transpose();
     ttl.map_err(|_| DecodeError::OutOfRange)
 }
@@ -122,13 +110,13 @@ pub(super) fn put_patch(out: &mut Vec<u8>, Patch { edit, expiry, value_bytes_max
     out.put_varint(*value_bytes_max as u64);
 }
 
-pub(super) fn take_patch(body: &mut Body) -> Decoded<Patch> {
+pub(super) fn take_patch(body: &mut Body<'_>) -> Decoded<Patch> {
     let edit = match body.tag()? {
         0 => Edit::Keep,
-        1 => Edit::Increment(i64::from_le_bytes(body.take(|rest| rest.take_array())?)),
-        2 => Edit::Merge(text(&body.bytes()?)?.to_owned()),
+        1 => Edit::Increment(i64::from_le_bytes(body.rest.take_array()?)),
+        2 => Edit::Merge(body.text()?.to_owned()),
         3 => Edit::IncrementFor {
-            by: i64::from_le_bytes(body.take(|rest| rest.take_array())?),
+            by: i64::from_le_bytes(body.rest.take_array()?),
             initial_ttl: take_ttl(body)?.ok_or(DecodeError::OutOfRange)?,
         },
         _ => return Err(DecodeError::OutOfRange),
@@ -153,7 +141,7 @@ pub(super) fn put_unfit(out: &mut Vec<u8>, reason: Unfit) {
     out.put_varint(bytes);
 }
 
-pub(super) fn take_unfit(body: &mut Body) -> Decoded<Unfit> {
+pub(super) fn take_unfit(body: &mut Body<'_>) -> Decoded<Unfit> {
     let (tag, bytes) = (body.tag()?, body.size()?);
     Ok(match tag {
         0 => Unfit::Absent,

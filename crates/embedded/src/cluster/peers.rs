@@ -14,19 +14,16 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{
-    codec::put_log_id,
     handshake::{self, Secrets},
     introduction::Introduction,
-    link::{BoxStream, CallError, Endpoint, Frame, Link, Side},
-    messages::{self, FIRST_VERSION, WHO},
-    raft_types::LogId,
+    link::{BoxStream, CallError, Endpoint, Link},
+    messages::WHO,
 };
 use crate::mutant;
 
 /// Connects to the node at a URL.
 pub type Connect = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<BoxStream>> + Send + Sync>;
 
-const CONNECT_MAX: Duration = Duration::from_secs(1);
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// What a link is for. A large body on one holds up nothing on another. The numbers go over the wire.
@@ -45,16 +42,12 @@ type Slot = Arc<tokio::sync::Mutex<Option<Arc<Link>>>>;
 
 #[derive(Default)]
 struct Peer {
-    /// Its version of the messages, once it has introduced itself.
-    version: Option<u32>,
     /// Where it answered last. Raft keeps the address that it had when a leadership began.
     address: Option<String>,
     /// Why it can't be dialled at its address in the membership.
     dial_error: Option<String>,
     /// The links that it dialled.
     accepted: Vec<Weak<Link>>,
-    /// When a request for its vote began that has had no answer.
-    unanswered_vote: Option<Instant>,
 }
 
 pub(crate) struct Peers {
@@ -62,6 +55,7 @@ pub(crate) struct Peers {
     id: u64,
     secrets: Secrets,
     connect: Connect,
+    connect_timeout: Duration,
     pub(super) endpoint: Arc<Endpoint>,
     dialled: Mutex<HashMap<(String, Purpose), Slot>>,
     known: Mutex<HashMap<u64, Peer>>,
@@ -69,47 +63,29 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new(id: u64, secrets: Secrets, connect: Connect) -> Self {
+    pub(crate) fn new(id: u64, secrets: Secrets, connect: Connect, connect_timeout: Duration) -> Self {
         let (dialled, known, last_warning) = Default::default();
-        Self { id, secrets, connect, endpoint: Arc::default(), dialled, known, last_warning }
+        Self { id, secrets, connect, connect_timeout, endpoint: Arc::default(), dialled, known, last_warning }
     }
 
-    /// The version of the messages that a node reads (`messages.rs`); the first one until it has introduced itself.
-    pub(crate) fn version(&self, id: u64) -> u32 {
-        self.known.lock().get(&id).and_then(|peer| peer.version).unwrap_or(FIRST_VERSION)
-    }
-
-    /// Calls a node, unless its version lacks the message. Another node that has its URL now is not called.
-    pub(crate) async fn call(&self, id: u64, url: &str, purpose: Purpose, kind: u8, body: Bytes) -> Result<Frame, CallError> {
-        if self.version(id) < messages::version_of(kind) {
-            return Err(CallError::NotSent("it has an older version".into()));
-        }
+    /// Calls a node. Another node that has its URL now is not called.
+    pub(crate) async fn call(&self, id: u64, url: &str, purpose: Purpose, kind: u8, body: Bytes) -> Result<Bytes, CallError> {
         self.route(id, url, purpose).await?.call(kind, body).await
     }
 
     /// The introduction of the node at a URL, whichever it is.
     pub(super) async fn identify(&self, url: &str) -> Result<Introduction, String> {
-        self.introduce(self.dial(url, Purpose::Control).await, None).await.map_err(|error| format!("{url}: {error}"))
+        introduce(self.dial(url, Purpose::Control).await).await.map_err(|error| format!("{url}: {error}"))
     }
 
-    /// The introduction of a member. It learns the last entry that it is known to have had on disk.
-    pub(super) async fn poll(&self, id: u64, url: &str, durable: Option<LogId>) -> Result<Introduction, String> {
-        self.introduce(self.route(id, url, Purpose::Control).await, durable).await
+    /// The introduction of a member.
+    pub(super) async fn poll(&self, id: u64, url: &str) -> Result<Introduction, CallError> {
+        introduce(self.route(id, url, Purpose::Control).await).await
     }
 
-    /// The introduction of another node that was found at a member's URL.
-    pub(super) async fn stranger(&self, id: u64, url: &str) -> Option<Introduction> {
-        let link = self.open_link(url, Purpose::Control).filter(|link| link.peer != id)?;
-        self.introduce(Ok(link), None).await.ok()
-    }
-
-    async fn introduce(&self, link: Result<Arc<Link>, CallError>, durable: Option<LogId>) -> Result<Introduction, String> {
-        let mut body = Vec::new();
-        put_log_id(&mut body, durable.as_ref());
-        let answer = link.map_err(|error| error.to_string())?.call(WHO, body.into()).await.map_err(|error| error.to_string())?;
-        let introduction = Introduction::decode(&answer.body).map_err(|error| error.to_string())?;
-        self.known.lock().entry(introduction.id).or_default().version = Some(introduction.version);
-        Ok(introduction)
+    /// The id of the node at a URL, if a connection to that URL is open.
+    pub(super) fn node_at(&self, url: &str) -> Option<u64> {
+        self.open_link(url, Purpose::Control).map(|link| link.peer)
     }
 
     /// Finds out whether a member can be dialled at its URL, and else looks for it at `other_urls`.
@@ -117,7 +93,12 @@ impl Peers {
         let dial_error = self.dial_node(id, url, Purpose::Control).await.err();
         let mut address = url;
         if dial_error.is_some() && !mutant::is("ignores-new-addresses") {
-            let found = join_all(other_urls.iter().map(async |url| self.dial_node(id, url, Purpose::Control).await.ok().map(|_| url)));
+            let found = join_all(
+                other_urls
+                    .iter()
+                    .filter(|other| *other != url)
+                    .map(async |url| self.dial_node(id, url, Purpose::Control).await.ok().map(|_| url)),
+            );
             address = found.await.into_iter().flatten().next().map_or(url, String::as_str);
         }
         let mut known = self.known.lock();
@@ -137,21 +118,12 @@ impl Peers {
         join_all([Purpose::Entries, Purpose::Snapshots, Purpose::Writes].map(|purpose| self.dial(&url, purpose))).await;
     }
 
-    /// Notes that a request for a node's vote begins, or with `None` that it has ended in time.
-    pub(super) fn note_vote(&self, id: u64, begun: Option<Instant>) {
-        self.known.lock().entry(id).or_default().unanswered_vote = begun;
-    }
-
-    /// When the last request for a node's vote began, if it had no answer in time.
-    pub(super) fn unanswered_vote(&self, id: u64) -> Option<Instant> {
-        self.known.lock().get(&id)?.unanswered_vote
-    }
-
     /// Serves a connection that another node dialled, until it ends.
     pub(super) async fn accept(&self, mut stream: BoxStream) {
-        match handshake::answer(&mut stream, self.id, &self.secrets).await {
+        let greeted = timeout(self.connect_timeout * 2, handshake::answer(&mut stream, self.id, &self.secrets)).await;
+        match greeted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(id) => {
-                let link = Arc::new(Link::start(stream, id, Side::Accepted, Arc::clone(&self.endpoint)));
+                let link = Arc::new(Link::start(stream, id, None, Arc::clone(&self.endpoint)));
                 self.register(&link);
                 link.ended().await;
             }
@@ -173,14 +145,14 @@ impl Peers {
         accepted.push(Arc::downgrade(link));
     }
 
-    /// An open link of the purpose in either direction, else a new one. To a node that can't be dialled, its control link carries everything.
+    /// Prefers a connection that this node dials, because any process with a copy of a member's directory can connect under its id. If the
+    /// member cannot be dialled, its own connections are used, and its control connection stands in for a missing one.
     async fn route(&self, id: u64, url: &str, purpose: Purpose) -> Result<Arc<Link>, CallError> {
         let url = self.address(id, url);
-        let fallback = || self.accepted(id, Purpose::Control);
-        let open = self.open_link(&url, purpose).filter(|link| link.peer == id).or_else(|| self.accepted(id, purpose));
-        match open.or_else(|| self.dial_error(id).and_then(|_| fallback())) {
+        let accepted = || self.accepted(id, purpose).or_else(|| self.accepted(id, Purpose::Control));
+        match self.open_link(&url, purpose).filter(|link| link.peer == id).or_else(|| self.dial_error(id).and_then(|_| accepted())) {
             Some(link) => Ok(link),
-            None => self.dial_node(id, &url, purpose).await.or_else(|error| fallback().ok_or(error)),
+            None => self.dial_node(id, &url, purpose).await.or_else(|error| accepted().ok_or(error)),
         }
     }
 
@@ -209,19 +181,22 @@ impl Peers {
 
     async fn dial(&self, url: &str, purpose: Purpose) -> Result<Arc<Link>, CallError> {
         let slot = self.slot(url, purpose);
-        let mut slot = slot.lock().await;
-        if let Some(link) = slot.as_ref().filter(|link| !link.has_ended()) {
-            return Ok(Arc::clone(link));
-        }
-        *slot = None;
         let connect = async {
+            let mut slot = slot.lock().await;
+            if let Some(link) = slot.as_ref().filter(|link| !link.has_ended()) {
+                return Ok(Arc::clone(link));
+            }
             let mut stream = (self.connect)(url.to_owned()).await?;
             let id = handshake::call(&mut stream, self.id, &self.secrets).await?;
-            Ok(Link::start(stream, id, Side::Dialled { purpose: purpose as u8 }, Arc::clone(&self.endpoint)))
+            let link = Link::start(stream, id, Some(purpose as u8), Arc::clone(&self.endpoint));
+            Ok(Arc::clone(slot.insert(Arc::new(link))))
         };
-        let connected = timeout(CONNECT_MAX, connect).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let link = Arc::new(connected.map_err(|error: io::Error| CallError::NotSent(error.to_string()))?);
-        *slot = Some(Arc::clone(&link));
-        Ok(link)
+        let connected = timeout(self.connect_timeout, connect).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        connected.map_err(|error: io::Error| CallError::NotSent(error.to_string()))
     }
+}
+
+async fn introduce(link: Result<Arc<Link>, CallError>) -> Result<Introduction, CallError> {
+    let body = link?.call(WHO, Bytes::new()).await?;
+    Introduction::decode(&body).map_err(|error| CallError::Rejected(format!("its version is too old, or its response is invalid: {error}")))
 }

@@ -3,7 +3,6 @@
 //! It was applied once this node applies it, and never will be once an entry of a later term is applied here first: terms do not fall along a
 //! log.
 
-use kvstore_storage::Position;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -13,25 +12,19 @@ pub(crate) enum Fate {
     Applied,
     /// It never will be.
     Never,
-    /// The contents came from another node meanwhile.
+    /// This node cannot find out.
     Unknown,
 }
 
-struct Proposed {
-    term: u64,
-    evaluated_on: Position,
-    tell: oneshot::Sender<Fate>,
-}
-
-/// The proposal that this node waits for. There is one at a time.
+/// The proposal that this node waits for. There is one at a time, so its term identifies it.
 #[derive(Default)]
-pub(crate) struct Proposals(Mutex<Option<Proposed>>);
+pub(crate) struct Proposals(Mutex<Option<(u64, oneshot::Sender<Fate>)>>);
 
 impl Proposals {
     /// To be called before it is proposed.
-    pub(crate) fn expect(&self, term: u64, evaluated_on: Position) -> oneshot::Receiver<Fate> {
+    pub(crate) fn expect(&self, term: u64) -> oneshot::Receiver<Fate> {
         let (tell, fate) = oneshot::channel();
-        *self.0.lock() = Some(Proposed { term, evaluated_on, tell });
+        *self.0.lock() = Some((term, tell));
         fate
     }
 
@@ -42,24 +35,22 @@ impl Proposals {
 
     /// An entry of this term comes next.
     pub(crate) fn reached(&self, term: u64) {
-        self.tell(Fate::Never, |proposed| proposed.term < term);
+        self.tell(Fate::Never, |proposed| proposed < term);
     }
 
-    /// A proposal was applied, or passed over since it did not fit.
-    pub(crate) fn decided(&self, term: u64, evaluated_on: Position, fits: bool) {
-        let fate = if fits { Fate::Applied } else { Fate::Never };
-        self.tell(fate, |proposed| proposed.term == term && proposed.evaluated_on == evaluated_on);
+    pub(crate) fn applied(&self, term: u64) {
+        self.tell(Fate::Applied, |proposed| proposed == term);
     }
 
-    /// The contents were replaced.
-    pub(crate) fn replaced(&self) {
+    /// This node will not apply the proposal, because it installed a snapshot or has diverged.
+    pub(crate) fn abandon(&self) {
         self.tell(Fate::Unknown, |_| true);
     }
 
-    fn tell(&self, fate: Fate, of: impl FnOnce(&Proposed) -> bool) {
-        if let Some(proposed) = self.0.lock().take_if(|proposed| of(proposed)) {
+    fn tell(&self, fate: Fate, of: impl FnOnce(u64) -> bool) {
+        if let Some((_, tell)) = self.0.lock().take_if(|(term, _)| of(*term)) {
             // Who gave up waiting does not need it.
-            let _ = proposed.tell.send(fate);
+            let _ = tell.send(fate);
         }
     }
 }

@@ -72,7 +72,7 @@ impl QuorumLog {
         if !has_room {
             return Ok(Fate::Never);
         }
-        let fate = self.proposals.expect(term, proposal.evaluated_on);
+        let fate = self.proposals.expect(term);
         let (responder, answer) = ProgressResponder::complete_only();
         let proposed = raft.write(proposal).with_leader(committed_leader(term)).responder(responder).await;
         proposed.map_err(|error| EngineError::Write(format!("the cluster's log: {error}")))?;

@@ -33,6 +33,7 @@ use std::{
 use kvstore_storage::MemoryPlan;
 use openraft::impls::leader_id_std::LeaderId;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
 
 pub(crate) use self::{backlog::Backlog, contents::LogFile, storage::is_purged};
 use self::{
@@ -44,7 +45,6 @@ use self::{
 };
 use super::{
     followers::Followers,
-    passed_over::PassedOver,
     raft_types::{LogId, Vote},
 };
 use crate::{
@@ -70,7 +70,6 @@ struct OpenLog {
     figures: Arc<LogFigures>,
     changes_kept: ChangesKept,
     followers: Followers,
-    passed_over: Arc<PassedOver>,
 }
 
 impl Drop for OpenLog {
@@ -140,7 +139,7 @@ impl RaftLog {
         let (state, figures) = (Arc::new(LogState { contents: Mutex::new(contents), ..LogState::default() }), wal.figures());
         let writer = LogWriter::new(Arc::clone(&state), wal, mark);
         std::thread::Builder::new().name("raft-log".into()).spawn(move || writer.run())?;
-        Ok(Self(Arc::new(OpenLog { state, files, figures, changes_kept, followers: Followers::default(), passed_over: Arc::default() })))
+        Ok(Self(Arc::new(OpenLog { state, files, figures, changes_kept, followers: Followers::default() })))
     }
 
     fn contents(&self) -> MutexGuard<'_, Contents> {
@@ -193,6 +192,15 @@ impl RaftLog {
         self.contents().vote.map_or(0, |vote| vote.leader_id.term)
     }
 
+    /// Changes with each vote since the log was opened, before that vote is synced.
+    pub(crate) fn watch_vote(&self) -> watch::Receiver<Option<Vote>> {
+        self.0.state.vote.subscribe()
+    }
+
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.contents().last
+    }
+
     /// The last entry that is not in the log any more.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.contents().purged
@@ -216,11 +224,6 @@ impl RaftLog {
     /// The nodes that it is sent to.
     pub(crate) fn followers(&self) -> &Followers {
         &self.0.followers
-    }
-
-    /// Its entries that never took effect.
-    pub(crate) fn passed_over(&self) -> &Arc<PassedOver> {
-        &self.0.passed_over
     }
 
     /// Writes wait while this is held, and fail with the error in it.

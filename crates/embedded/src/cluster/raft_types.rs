@@ -32,7 +32,7 @@ pub(crate) type SnapshotMeta = SnapshotMetaOf<Types>;
 /// What a commit group of the leader did.
 #[derive(Clone)]
 pub(crate) struct Proposal {
-    /// Where the state was that the group was evaluated on. On any other it changes nothing.
+    /// Where the state was that the group was evaluated on. A node with any other state has diverged.
     pub(crate) evaluated_on: Position,
     /// The record's heads, as the log and the other nodes get them.
     pub(crate) heads: Bytes,

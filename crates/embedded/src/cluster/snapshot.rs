@@ -26,8 +26,10 @@ use self::{
     inbox::Inbox,
 };
 use super::{
-    codec::{MEMBERSHIP_NAME, decode_stored_membership, encode_stored_membership, put_log_id, put_vote, take_log_id, take_vote},
-    messages::{SNAPSHOT_END, decode_own_vote},
+    codec::{
+        MEMBERSHIP_NAME, decode_stored_membership, encode_stored_membership, encoded, put_log_id, put_vote, take_cast_vote, take_log_id,
+    },
+    messages::{SNAPSHOT_END, SNAPSHOT_OFFER},
     raft_log::RaftLog,
     raft_types::{LogId, SnapshotMeta, Types, Vote, entry_id},
     replica::{CopyOrigin, Replica},
@@ -74,7 +76,7 @@ impl Snapshots {
         let under_way = log.followers().begin_copy(announced);
         let bytes = self.replica.disk().map_or(0, |disk| disk.used_bytes).saturating_sub(log.figures().bytes());
         let sent = async {
-            to.offer(bytes).await?;
+            to.call(SNAPSHOT_OFFER, encoded(|out| out.put_varint(bytes)), 0).await?;
             self.transfer(vote, bytes, &to).await
         };
         let sent = tokio::select! {
@@ -113,7 +115,7 @@ impl Snapshots {
         put_vote(&mut end, Some(&vote));
         put_log_id(&mut end, meta.last_log_id.as_ref());
         end.extend_from_slice(&encode_stored_membership(&meta.last_membership));
-        decode_own_vote(&to.call(SNAPSHOT_END, end, bytes).await?).map_err(damaged)
+        take_cast_vote(&mut &to.call(SNAPSHOT_END, end.into(), bytes).await?[..]).map_err(damaged)
     }
 
     fn meta_of(&self, copy: &Copy) -> io::Result<SnapshotMeta> {
@@ -126,7 +128,7 @@ impl Snapshots {
     pub(crate) async fn finish(&self, body: &Bytes) -> io::Result<(Vote, Snapshot)> {
         let rest = &mut &body[..];
         let copy = Arc::new(tokio::task::block_in_place(|| self.inbox.take_copy(rest))?);
-        let vote = take_vote(rest).map_err(damaged)?.ok_or(io::ErrorKind::InvalidData)?;
+        let vote = take_cast_vote(rest).map_err(damaged)?;
         let last_log_id = take_log_id(rest).map_err(damaged)?;
         let last_membership = decode_stored_membership(rest).map_err(damaged)?;
         if let Err(error) = copy.verify(&self.replica, CopyOrigin::OtherNode).await {

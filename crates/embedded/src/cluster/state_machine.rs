@@ -1,10 +1,13 @@
 //! The state machine of Raft: applies committed entries to this node's engine, in their order and nowhere else.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, OnceLock},
+};
 
 use futures_util::{Stream, StreamExt as _};
 use kvstore_storage::{EngineError, Position};
-use kvstore_types::Timestamp;
+use kvstore_types::{Timestamp, encoding::Reader as _};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine},
@@ -14,7 +17,6 @@ use tokio::sync::watch;
 
 use super::{
     codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_cluster_number, decode_stored_membership, encode_stored_membership},
-    passed_over::PassedOver,
     proposals::Proposals,
     raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
     replica::Replica,
@@ -40,7 +42,6 @@ struct Shared {
     snapshots: Snapshots,
     feed: Arc<ChangeFeed>,
     proposals: Arc<Proposals>,
-    passed_over: Arc<PassedOver>,
     membership: Mutex<StoredMembership>,
     /// How many entries are applied.
     applied: watch::Sender<u64>,
@@ -50,40 +51,34 @@ struct Shared {
     next_expiry: Mutex<Timestamp>,
     /// How many entries are applied, and the position after them, of one moment.
     reached: Mutex<(u64, Position)>,
-    /// The number of an entry that was passed over, until the data is known to be that of the other nodes (`divergence.rs`).
-    doubt: Mutex<Option<u64>>,
+    /// The index of an entry that the leader evaluated on another state. Neither it nor any later entry is applied.
+    misplaced: OnceLock<u64>,
 }
 
 impl StateMachine {
     /// # Errors
     /// What the engine keeps of the cluster can't be read.
-    pub(crate) fn new(
-        replica: Arc<dyn Replica>,
-        feed: Arc<ChangeFeed>,
-        proposals: Arc<Proposals>,
-        passed_over: &Arc<PassedOver>,
-    ) -> Result<Self, EngineError> {
-        passed_over.load(&*replica)?;
-        let membership = replica.meta(MEMBERSHIP_NAME)?.map(|bytes| decode_stored_membership(&bytes)).transpose()?.unwrap_or_default();
-        if let Some(number) = replica.meta(CLUSTER_NAME)? {
-            feed.belongs_to(decode_cluster_number(&number)?);
-        }
-        let (applied, failure) = (watch::Sender::new(replica.applied().number), watch::Sender::new(None));
-        let next_expiry = Mutex::new(next_expiry(&*replica)?);
-        Ok(Self(Arc::new(Shared {
+    pub(crate) fn new(replica: Arc<dyn Replica>, feed: Arc<ChangeFeed>, proposals: Arc<Proposals>) -> Result<Self, EngineError> {
+        // Earlier versions skipped misplaced entries and stored their indexes. Watchers must not read those entries as changes.
+        let skipped = replica.meta("passed-over")?.unwrap_or_default();
+        let mut indexes = &skipped[..];
+        std::iter::from_fn(|| indexes.take_varint().ok()).last().into_iter().for_each(|index| feed.forget_until(index + 1));
+        let shared = Shared {
+            membership: Mutex::new(
+                replica.meta(MEMBERSHIP_NAME)?.map(|bytes| decode_stored_membership(&bytes)).transpose()?.unwrap_or_default(),
+            ),
             snapshots: Snapshots::new(Arc::clone(&replica)),
-            reached: Mutex::new((replica.applied().number, replica.position())),
-            // It is not kept whether a later entry fitted.
-            doubt: Mutex::new(passed_over.last().map(|index| index + 1)),
             replica,
             feed,
             proposals,
-            passed_over: Arc::clone(passed_over),
-            membership: Mutex::new(membership),
-            applied,
-            failure,
-            next_expiry,
-        })))
+            applied: Default::default(),
+            failure: Default::default(),
+            next_expiry: Default::default(),
+            reached: Default::default(),
+            misplaced: Default::default(),
+        };
+        shared.load()?;
+        Ok(Self(Arc::new(shared)))
     }
 
     /// How many entries are applied.
@@ -96,14 +91,9 @@ impl StateMachine {
         *self.0.reached.lock()
     }
 
-    /// Whether an entry was passed over, and the data may differ from that of the other nodes.
-    pub(crate) fn is_in_doubt(&self) -> bool {
-        self.0.doubt.lock().is_some() && !mutant::is("starts-with-a-hole")
-    }
-
-    /// Notes that another node had the same position after so many entries.
-    pub(crate) fn end_doubt(&self, applied: u64) {
-        self.0.doubt.lock().take_if(|passed_over| *passed_over <= applied);
+    /// The index of the entry at which this node stopped applying its log, if it did.
+    pub(crate) fn misplaced(&self) -> Option<u64> {
+        self.0.misplaced.get().copied()
     }
 
     /// Why nothing can be applied any more, once that is so.
@@ -113,13 +103,7 @@ impl StateMachine {
 
     /// Notes that this node can't go on.
     pub(crate) fn fail(&self, reason: String) {
-        self.0.failure.send_if_modified(|known| {
-            let is_first = known.is_none();
-            if is_first {
-                *known = Some(reason);
-            }
-            is_first
-        });
+        self.0.failure.send_modify(|known| *known = known.take().or(Some(reason)));
     }
 
     /// When the next entry expires that readers still see.
@@ -147,20 +131,41 @@ fn next_expiry(replica: &dyn Replica) -> Result<Timestamp, EngineError> {
 }
 
 impl Shared {
+    /// Reads the state of the engine after a start or after the installation of a snapshot.
+    fn load(&self) -> Result<(), EngineError> {
+        if let Some(number) = self.replica.meta(CLUSTER_NAME)? {
+            self.feed.belongs_to(decode_cluster_number(&number)?);
+        }
+        *self.next_expiry.lock() = next_expiry(&*self.replica)?;
+        self.publish(self.replica.applied().number);
+        Ok(())
+    }
+
+    fn publish(&self, applied: u64) {
+        *self.reached.lock() = (applied, self.replica.position());
+        self.applied.send_replace(applied);
+    }
+
     fn apply(&self, entry: &Entry) -> Result<(), EngineError> {
         let (id, term) = (record_id(&entry.log_id), entry.log_id.leader_id.term);
+        if matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.evaluated_on != self.replica.position())
+            && self.misplaced.set(entry.log_id.index).is_ok()
+        {
+            metrics::counter!("kvstore_cluster_misplaced_total").increment(1);
+        }
+        if self.misplaced.get().is_some() {
+            self.proposals.abandon();
+            return Ok(());
+        }
         self.proposals.reached(term);
-        let before = self.replica.position();
         match &entry.payload {
-            EntryPayload::Normal(proposal) if proposal.evaluated_on == before => {
+            EntryPayload::Normal(proposal) => {
                 if mutant::is("leader-misses-a-change") && self.proposals.is_waiting() && id.number % 100 == 0 {
                     self.replica.apply_next(id, &CommitRecord { keys: Vec::new(), ..(*proposal.record).clone() })?;
                 } else {
                     self.replica.apply_next(id, &proposal.record)?;
                 }
                 self.feed.publish(id, &proposal.record, LogOffset::default());
-                // The leader was at the same position.
-                *self.doubt.lock() = None;
             }
             payload => {
                 let mut unchanged = self.replica.unchanged();
@@ -175,21 +180,15 @@ impl Shared {
                         self.feed.belongs_to(number);
                     }
                     *self.membership.lock() = stored;
-                } else if let EntryPayload::Normal(proposal) = payload {
-                    unchanged.meta.push(self.passed_over.add(entry.log_id.index));
-                    *self.doubt.lock() = Some(id.number);
-                    metrics::counter!("kvstore_cluster_misplaced_total").increment(1);
-                    tracing::error!(index = entry.log_id.index, term, %proposal, "an entry of the cluster's log was decided on another state, and changes nothing");
                 }
                 self.replica.apply_next(id, &unchanged)?;
                 self.feed.publish(id, &unchanged, LogOffset::default());
             }
         }
         self.follow_expiry(entry)?;
-        *self.reached.lock() = (id.number, self.replica.position());
-        self.applied.send_replace(id.number);
-        if let EntryPayload::Normal(proposal) = &entry.payload {
-            self.proposals.decided(term, proposal.evaluated_on, proposal.evaluated_on == before);
+        self.publish(id.number);
+        if matches!(entry.payload, EntryPayload::Normal(_)) {
+            self.proposals.applied(term);
         }
         Ok(())
     }
@@ -247,16 +246,9 @@ impl RaftStateMachine<Types> for StateMachine {
             SnapshotData::Live(node) => shared.replica.install(&node.copy()?.path).map_err(|error| failed(&error)),
         })?;
         *shared.membership.lock() = meta.last_membership.clone();
-        *shared.next_expiry.lock() = next_expiry(&*shared.replica).map_err(|error| failed(&error))?;
-        shared.proposals.replaced();
+        shared.proposals.abandon();
         shared.feed.restart(shared.replica.applied());
-        if let Some(number) = shared.replica.meta(CLUSTER_NAME).map_err(|error| failed(&error))? {
-            shared.feed.belongs_to(decode_cluster_number(&number).map_err(io::Error::other)?);
-        }
-        *shared.reached.lock() = (shared.replica.applied().number, shared.replica.position());
-        *shared.doubt.lock() = None;
-        shared.applied.send_replace(shared.replica.applied().number);
-        Ok(())
+        shared.load().map_err(|error| failed(&error))
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {

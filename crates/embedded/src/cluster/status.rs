@@ -4,29 +4,17 @@ use std::time::Duration;
 
 use kvstore_storage::{ClusterStatus, MemberRole, MemberStatus, Reason, StoreError, StoreState};
 use openraft::async_runtime::WatchReceiver as _;
-use tokio::time::timeout;
 
 use super::{
-    contacts::Contact,
-    introduction::{Fitness, Introduction, NodeReport, PeerReport},
+    introduction::{Eligibility, Introduction, PeerReport},
     leader::Leader,
     member::Member,
-    messages::VERSION,
     replica::Replica,
 };
 use crate::{engine::WriteAvailability, log::CommitLog as _, mutant};
 
 /// From this time for a sync on, health names the disk.
 const SYNC_SLOW: Duration = Duration::from_millis(300);
-/// From this one on, a faster node gets the lead.
-const SYNC_UNFIT: Duration = Duration::from_secs(1);
-/// From this one on, the node counts as stalled.
-const SYNC_STALLED: Duration = Duration::from_secs(5);
-/// Raft answers nothing while a vote waits for the disk.
-const RAFT_ANSWER_MAX: Duration = Duration::from_millis(200);
-
-const IN_DOUBT: &str =
-    "this node passed over an entry of the cluster's log, and serves nothing until its data is found to be that of another node";
 
 /// A node's own health.
 pub(super) struct Condition {
@@ -37,60 +25,59 @@ pub(super) struct Condition {
 impl<E: Replica> Member<E> {
     pub(super) fn condition(&self) -> Condition {
         let (disk_state, _, disk_problem) = self.disk_condition();
-        let outage = (self.exclusion.reason().filter(|_| self.exclusion.keeps_out()))
-            .or_else(|| self.awaited())
-            .or_else(|| self.state.is_in_doubt().then(|| IN_DOUBT.to_owned()))
-            .or_else(|| self.readiness.outage(self.has_leader()));
-        let state = match outage {
-            _ if self.state.failure().borrow().is_some() => return Condition { state: StoreState::Failed, problem: None },
+        let is_excluded = self.exclusion.refusal().is_some();
+        let outage = if is_excluded { None } else { self.awaited().or_else(|| self.outage()) };
+        let has_failed = self.state.failure().borrow().is_some();
+        let state = match disk_state {
+            StoreState::Damaged if has_failed => disk_state,
+            _ if has_failed => return Condition { state: StoreState::Failed, problem: None },
             _ if self.stopping.is_cancelled() => return Condition { state: StoreState::Stopping, problem: None },
-            Some(_) => StoreState::Unreachable,
-            None => disk_state,
+            _ if is_excluded || outage.is_some() => StoreState::Unreachable,
+            _ => disk_state,
         };
-        let other_cluster = self.exclusion.reason().filter(|_| !self.exclusion.keeps_out());
-        let problems: Vec<_> =
-            [outage, other_cluster, disk_problem, self.listener_problem().or_else(|| self.dial_problem()), self.clock_problem()]
-                .into_iter()
-                .flatten()
-                .collect();
-        Condition { state, problem: (!problems.is_empty()).then(|| problems.join("; ")) }
+        let problems =
+            [outage, self.exclusion.reason(), disk_problem, self.listener_problem().or_else(|| self.dial_problem()), self.clock.problem()];
+        Condition { state, problem: problems.into_iter().flatten().reduce(|all, problem| format!("{all}; {problem}")) }
     }
 
-    pub(super) fn fitness(&self) -> Fitness {
-        if self.exclusion.keeps_out() {
-            return Fitness::Excluded;
-        }
-        if self.stopping.is_cancelled() || !self.vetted.is_cancelled() || self.state.is_in_doubt() {
-            return Fitness::Unsettled;
-        }
-        if mutant::is("leads-without-room") || mutant::is("gathers-unsynced-entries") {
-            return Fitness::Sound;
-        }
-        let answers = self.contacts.last_round();
-        let mut views = answers.iter().filter_map(|answer| answer.peer(self.id)).peekable();
-        let is_undialled = views.peek().is_some() && views.all(|own| own.dial_error.is_some()) || self.listener_problem().is_some();
-        self.disk_condition().1.max(if is_undialled { Fitness::Undialled } else { Fitness::Sound })
+    /// Why linearizable reads fail at this node, if they do.
+    fn outage(&self) -> Option<String> {
+        let round_trip = self.contacts.last_round().iter().map(|contact| contact.round_trip).max().unwrap_or_default();
+        (!self.is_ready()).then(|| match self.timing.problem(round_trip, self.log.raft_log.sync_delay()) {
+            _ if !self.members(None).has_majority() => "the cluster has no leader: a majority of its nodes must be there".to_owned(),
+            Some(problem) => format!("this node has no stable leader: {problem}"),
+            None => format!("reads fail: {}", self.read_error()),
+        })
     }
 
-    fn disk_condition(&self) -> (StoreState, Fitness, Option<String>) {
-        let (delay, full) = (self.log.raft_log.sync_delay(), |problem| (StoreState::DiskFull, Fitness::FullDisk, Some(problem)));
+    pub(super) fn eligibility(&self) -> Eligibility {
+        let contacts = self.contacts.last_round();
+        let mut views = contacts.iter().filter_map(|contact| contact.node.peer(self.id)).peekable();
+        let is_unreachable = views.peek().is_some() && views.all(|own| own.dial_error.is_some()) || self.listener_problem().is_some();
+        match self.impediment() {
+            Some(Reason::ShuttingDown) => Eligibility::CannotWrite,
+            Some(_) => Eligibility::Excluded,
+            None if mutant::is("leads-without-room") || mutant::is("gathers-unsynced-entries") => Eligibility::Eligible,
+            None => self.disk_condition().1.max(if is_unreachable { Eligibility::Impaired } else { Eligibility::Eligible }),
+        }
+    }
+
+    fn disk_condition(&self) -> (StoreState, Eligibility, Option<String>) {
+        let (delay, full) = (self.log.raft_log.sync_delay(), |problem| (StoreState::DiskFull, Eligibility::CannotWrite, Some(problem)));
+        let slow = (delay >= SYNC_SLOW).then(|| format!("a sync of the log takes {:.1} seconds; look at the disk", delay.as_secs_f32()));
         match (self.engine.room(), self.engine.refusal()) {
             (WriteAvailability::Damaged, _) => {
-                let damage = self.engine.damage().unwrap_or_default();
-                (
-                    StoreState::Damaged,
-                    Fitness::Damaged,
-                    Some(format!("{damage} is damaged or can't be read; look at the disk, and replace this node")),
-                )
+                let problem = format!(
+                    "{} is damaged or can't be read; look at the disk, and replace this node",
+                    self.engine.damage().unwrap_or_default()
+                );
+                (StoreState::Damaged, Eligibility::CannotWrite, Some(problem))
             }
             (WriteAvailability::Full(shortage), _) | (_, Some(shortage)) => full(shortage.to_string()),
             _ if !self.log.has_room() => full("the disk has no room for the cluster's log; make room".to_owned()),
-            (WriteAvailability::Low(shortage), _) => (StoreState::DiskFull, Fitness::LowDisk, Some(shortage.to_string())),
-            (WriteAvailability::Enough, None) => (
-                if delay < SYNC_STALLED { StoreState::Ready } else { StoreState::Stalled },
-                if delay < SYNC_UNFIT { Fitness::Sound } else { Fitness::SlowDisk },
-                (delay >= SYNC_SLOW).then(|| format!("a sync of the log takes {:.1} seconds; look at the disk", delay.as_secs_f32())),
-            ),
+            (WriteAvailability::Low(shortage), _) => (StoreState::DiskFull, Eligibility::Impaired, Some(shortage.to_string())),
+            _ if delay >= self.timing.stall() => (StoreState::Stalled, Eligibility::CannotWrite, slow),
+            _ => (StoreState::Ready, Eligibility::Eligible, slow),
         }
     }
 
@@ -100,10 +87,10 @@ impl<E: Replica> Member<E> {
 
     fn dial_problem(&self) -> Option<String> {
         self.contacts.last_round().iter().find_map(|answer| {
-            let own = answer.peer(self.id)?;
+            let own = answer.node.peer(self.id)?;
             Some(format!(
                 "node {:016x} can't connect to this one at {} ({}); check its certificate and the firewalls of both, or with a new address run `kvstore cluster add NEW_URL`",
-                answer.id,
+                answer.node.id,
                 own.url,
                 own.dial_error.as_ref()?
             ))
@@ -113,7 +100,7 @@ impl<E: Replica> Member<E> {
     /// What keeps the first formation of the cluster.
     fn awaited(&self) -> Option<String> {
         // Its number comes with the first entry.
-        let awaited = self.awaited.lock().clone().filter(|_| self.log.feed.end().store == 0)?;
+        let awaited = self.awaited.lock().clone().filter(|_| self.cluster() == 0)?;
         Some(format!("waiting for the other nodes, to make a cluster with them: {awaited}"))
     }
 
@@ -122,7 +109,7 @@ impl<E: Replica> Member<E> {
         if self.stopping.is_cancelled() {
             return Some(Reason::ShuttingDown);
         }
-        self.exclusion.refusal().or_else(|| self.state.is_in_doubt().then_some(Reason::NodeBehind))
+        self.exclusion.refusal().or_else(|| self.state.misplaced().map(|_| Reason::NodeDiverged))
     }
 
     /// The refusal of a request that has waited in vain for the leader.
@@ -134,10 +121,6 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    fn has_leader(&self) -> bool {
-        self.members(None).leader().is_some()
-    }
-
     /// The cluster as this node knows it.
     pub(super) fn cluster_status(&self) -> ClusterStatus {
         self.members(Some(self.condition()))
@@ -146,36 +129,37 @@ impl<E: Replica> Member<E> {
     fn members(&self, mut own: Option<Condition>) -> ClusterStatus {
         let now = self.raft.server_metrics().borrow_watched().clone();
         let voter_sets = now.membership_config.membership().get_joint_config().clone();
+        // Raft's own view is out of date while it waits for a stalled disk.
+        let leader = now.current_leader.filter(|_| *self.leader.borrow() != Leader::None);
         let nodes = now.membership_config.nodes().map(|(&id, node)| {
-            let role = match now.current_leader {
+            let role = match leader {
                 Some(leader) if leader == id => MemberRole::Leader,
                 _ if voter_sets.iter().any(|voters| voters.contains(&id)) => MemberRole::Follower,
                 _ => MemberRole::Learner,
             };
             let mut member = MemberStatus::unanswered(id, node.addr.clone(), role);
             if id == self.id {
-                (member.last_contact, member.is_excluded) = (Some(Duration::ZERO), self.exclusion.keeps_out());
+                (member.last_contact, member.is_excluded) = (Some(Duration::ZERO), self.exclusion.refusal().is_some());
                 member.lag = self.contacts.lag(self.engine.applied().number);
                 (member.state, member.problem) = own.take().map_or((None, None), |own| (Some(own.state), own.problem));
             } else {
-                self.fill_in(&mut member, self.contacts.last(id));
+                self.fill_in(&mut member);
             }
             member
         });
         let mut nodes: Vec<_> = nodes.collect();
         nodes.sort_by_key(|node| node.id != self.id);
-        ClusterStatus { term: now.vote.leader_id.term, nodes, voter_sets }
+        ClusterStatus { term: self.log.raft_log.term(), nodes, voter_sets }
     }
 
-    fn fill_in(&self, member: &mut MemberStatus, contact: Option<Contact>) {
+    fn fill_in(&self, member: &mut MemberStatus) {
+        let contact = self.contacts.last(member.id);
         member.last_contact = contact.as_ref().map(|contact| contact.at.elapsed());
-        member.lag = contact.as_ref().and_then(|contact| self.contacts.lag(contact.introduction.applied));
-        match contact.filter(|_| member.is_reachable()) {
-            Some(Contact { introduction, .. }) => {
-                member.is_excluded = introduction.fitness() == Fitness::Excluded;
-                member.state = Some(introduction.report.as_ref().map_or(StoreState::Ready, |report| report.state));
-                let stopping = || (member.state == Some(StoreState::Stopping)).then(|| "it is stopping".to_owned());
-                member.problem = introduction.report.as_ref().and_then(|report| report.problem.clone()).or_else(stopping);
+        member.lag = contact.as_ref().and_then(|contact| self.contacts.lag(contact.node.applied));
+        match contact.as_ref().filter(|_| member.is_reachable()).map(|contact| &contact.node) {
+            Some(node) => {
+                (member.state, member.is_excluded) = (Some(node.state), node.eligibility == Eligibility::Excluded);
+                member.problem = node.problem.clone().or_else(|| (node.state == StoreState::Stopping).then(|| "it is stopping".to_owned()));
             }
             None => {
                 let cause = self.peers.dial_error(member.id).map(|cause| format!(": {cause}")).unwrap_or_default();
@@ -184,10 +168,7 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    pub(super) async fn introduction(&self) -> Introduction {
-        let members: Vec<_> = self.membership().nodes().map(|(id, _)| *id).collect();
-        // One that can't tell is not empty.
-        let is_member = !members.is_empty() || !matches!(timeout(RAFT_ANSWER_MAX, self.raft.is_initialized()).await, Ok(Ok(false)));
+    pub(super) fn introduction(&self) -> Introduction {
         let ClusterStatus { term, nodes, .. } = self.members(None);
         let peers = nodes.into_iter().filter(|node| node.id != self.id).map(|node| PeerReport {
             is_reachable: node.is_reachable(),
@@ -197,17 +178,23 @@ impl<E: Replica> Member<E> {
             url: node.url,
         });
         let (Condition { state, problem }, (applied, position)) = (self.condition(), self.state.reached());
-        let (fitness, wall, durable) = (self.fitness(), self.clock.wall(), self.durable());
         Introduction {
             id: self.id,
-            is_member,
+            is_member: !self.log.raft_log.is_new(),
             applied,
             nodes: self.nodes.clone(),
-            time: self.writer.borrow().as_ref().map(|writer| writer.time.now()),
-            cluster: self.log.feed.end().store,
-            members,
-            version: VERSION,
-            report: Some(NodeReport { state, problem, fitness, term, wall, position, durable, peers: peers.collect() }),
+            time: self.own_writer().map(|writer| writer.time.clock()),
+            cluster: self.cluster(),
+            members: self.membership().nodes().map(|(id, _)| *id).collect(),
+            state,
+            problem,
+            eligibility: self.eligibility(),
+            term,
+            wall: self.clock.machine.wall(),
+            position,
+            durable: self.durable(),
+            peers: peers.collect(),
+            sync_delay: self.log.raft_log.sync_delay(),
         }
     }
 }

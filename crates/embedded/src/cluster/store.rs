@@ -1,11 +1,6 @@
 //! `ClusterStore`: a Store over a `Member`.
 
-use std::{
-    io,
-    path::PathBuf,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
@@ -15,13 +10,12 @@ use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Revision, Timestamp, WriteBatch,
 };
-use openraft::Config;
 use tokio::{runtime::Runtime, sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     begin::catch_up,
-    contacts::Contacts,
+    clock::ClusterClock,
     exclusion::Exclusion,
     handshake::Secrets,
     intake::Intake,
@@ -34,14 +28,13 @@ use super::{
     peers::{Connect, Peers},
     proposals::Proposals,
     quorum_log::QuorumLog,
-    raft_log::RaftLog,
-    read_barrier::ReadBarrier,
     replica::Replica,
     snapshot::Snapshots,
     state_machine::{Raft, StateMachine},
     status::Condition,
+    timing::Timing,
 };
-use crate::{data_dir::set_aside::Predecessor, limits::CLOSE_MS_MAX, mutant, reads::Reads};
+use crate::{limits::CLOSE_MS_MAX, reads::Reads};
 
 /// The last answers to other nodes need so long.
 const LAST_ANSWERS: Duration = Duration::from_millis(100);
@@ -54,14 +47,12 @@ pub(crate) struct Parts<E> {
     pub(crate) id: u64,
     pub(crate) engine: Arc<E>,
     pub(crate) log: Arc<QuorumLog>,
-    pub(crate) raft_log: RaftLog,
     pub(crate) proposals: Arc<Proposals>,
     /// Memory for what is in flight.
     pub(crate) budget: Budget,
     /// The data directory.
     pub(crate) root: PathBuf,
-    /// The member whose data was set aside there, until this node has replaced it.
-    pub(crate) predecessor: Option<Predecessor>,
+    pub(crate) timing: Timing,
 }
 
 /// How a node is a part of its cluster.
@@ -83,32 +74,8 @@ pub struct Membership {
 
 pub(crate) struct ClusterStore<E: Replica> {
     member: Arc<Member<E>>,
-    barrier: ReadBarrier,
     /// Raft and the links that it uses: requests must not keep it from sending heartbeats.
     runtime: Option<Runtime>,
-}
-
-fn config() -> Result<Arc<Config>, openraft::ConfigError> {
-    let config = Config {
-        cluster_name: "kvstore".into(),
-        heartbeat_interval: 100,
-        election_timeout_min: 250,
-        election_timeout_max: 450,
-        enable_pre_vote: Some(true),
-        quorum_loss_probe_interval: Some(900),
-        // Snapshots are made, and the log is purged, when this node says so.
-        snapshot_policy: openraft::SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: u64::MAX,
-        // `handover.rs` decides when a node campaigns.
-        enable_elect: false,
-        // A node with an older copy of its directory must not end the leader. It is excluded (`divergence.rs`).
-        allow_log_reversion: Some(true),
-        // This version of the library would lead on in the same term. What a majority had and this node had not written yet would be written
-        // over then.
-        enable_leader_restore: Some(mutant::is("leads-on-after-a-restart")),
-        ..Config::default()
-    };
-    config.validate().map(Arc::new)
 }
 
 impl<E: Replica> ClusterStore<E> {
@@ -119,22 +86,18 @@ impl<E: Replica> ClusterStore<E> {
         clock: Arc<dyn Clock>,
         reclaim_every: Option<Duration>,
     ) -> io::Result<(Arc<Self>, Accept)> {
-        let Parts { id, engine, log, raft_log, proposals, budget, root, predecessor } = parts;
+        let Parts { id, engine, log, proposals, budget, root, timing } = parts;
+        let (raft_log, log_ends) = (log.raft_log.clone(), Arc::new(LogEnds::open(&root)));
         let Membership { nodes, secret, secret_also, objection, listener_problem, connect } = membership;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("raft").enable_all().build()?;
-        let peers = Arc::new(Peers::new(id, Secrets::new(&secret, secret_also.as_deref()), connect));
-        let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&log.feed), proposals, raft_log.passed_over())
-            .map_err(io::Error::other)?;
+        let peers = Arc::new(Peers::new(id, Secrets::new(&secret, secret_also.as_deref()), connect, timing.connect()));
+        let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&log.feed), proposals).map_err(io::Error::other)?;
         // The library would read 64 entries at once, however large they are.
         catch_up(&*engine, &raft_log, &state, raft_log.committed_end()).map_err(io::Error::other)?;
         let snapshots = Snapshots::new(Arc::clone(&engine) as _);
-        let made = Raft::new(
-            id,
-            config().map_err(io::Error::other)?,
-            Network { peers: Arc::clone(&peers), snapshots: snapshots.clone(), log: raft_log.clone() },
-            raft_log,
-            state.clone(),
-        );
+        let network =
+            Network { peers: Arc::clone(&peers), snapshots: snapshots.clone(), log: raft_log.clone(), log_ends: Arc::clone(&log_ends) };
+        let made = Raft::new(id, timing.raft_config().map_err(io::Error::other)?, network, raft_log, state.clone());
         // This may be a thread of another runtime, which must not wait for this one by itself.
         let raft = std::thread::scope(|scope| scope.spawn(|| runtime.block_on(made)).join());
         let raft = raft.map_err(|_| io::Error::other("Raft panicked"))?.map_err(io::Error::other)?;
@@ -149,17 +112,16 @@ impl<E: Replica> ClusterStore<E> {
             state,
             peers,
             snapshots,
-            contacts: Contacts::default(),
+            contacts: Default::default(),
             exclusion: Exclusion::open(&root, id),
-            log_ends: LogEnds::open(&root),
-            readiness: Default::default(),
-            root,
+            log_ends,
+            read_rounds: Default::default(),
+            timing,
             awaited: Default::default(),
-            clock_ahead: Default::default(),
+            checked_leader: Default::default(),
             changing_voters: Default::default(),
-            vetted: CancellationToken::new(),
-            is_reopening: false.into(),
-            clock,
+            quorum_shortage: Default::default(),
+            clock: ClusterClock::new(clock),
             budget,
             leader: watch::Sender::default(),
             writer: watch::Sender::new(None),
@@ -170,22 +132,24 @@ impl<E: Replica> ClusterStore<E> {
         member.peers.endpoint.handler.get_or_init(|| Arc::downgrade(&member) as _);
         describe_metrics();
         let _enter = runtime.enter();
-        tokio::spawn(Arc::clone(&member).follow_leader());
+        // It ends its writer itself when the node stops.
         tokio::spawn(Arc::clone(&member).lead(reclaim_every));
-        tokio::spawn(Arc::clone(&member).grow());
-        match predecessor {
-            Some(former) => drop(tokio::spawn(member.stopping.clone().run_until_cancelled_owned(Arc::clone(&member).rejoin(former)))),
-            None => drop(tokio::spawn(Arc::clone(&member).form(objection))),
-        }
-        member.start_monitor();
-        let barrier = ReadBarrier::start(Arc::clone(&member));
+        member.spawn(Member::follow_leader);
+        member.spawn(Member::run_election_timer);
+        member.spawn(Member::transfer_when_impaired);
+        member.spawn(|member| member.form(objection));
+        member.spawn(Member::grow);
+        member.spawn(Member::watch_members);
+        member.spawn(Member::watch_links);
+        member.spawn(Member::upkeep);
+        member.spawn(Member::run_read_rounds);
         let (peers, handle) = (Arc::clone(&member.peers), runtime.handle().clone());
         let accept: Accept = Arc::new(move |stream| {
             let peers = Arc::clone(&peers);
             handle.spawn(async move { peers.accept(stream).await });
         });
         drop(_enter);
-        Ok((Arc::new(Self { member, barrier, runtime: Some(runtime) }), accept))
+        Ok((Arc::new(Self { member, runtime: Some(runtime) }), accept))
     }
 
     /// The time that expiry follows: that of the last entry, on which all nodes agree.
@@ -195,11 +159,25 @@ impl<E: Replica> ClusterStore<E> {
 
     async fn settle(&self, consistency: Consistency) -> Result<Timestamp, StoreError> {
         if consistency != Consistency::Stale {
-            self.barrier.pass().await?;
-        } else if self.member.exclusion.has_unsound_data() || self.member.state.is_in_doubt() {
-            return Err(Reason::NodeBehind.into());
+            self.member.pass_barrier().await?;
+        } else if self.member.exclusion.has_diverged() {
+            return Err(Reason::NodeDiverged.into());
         }
         Ok(self.now())
+    }
+}
+
+impl<E: Replica> Member<E> {
+    fn archive_role(&self) -> ArchiveRole {
+        // A former leader whose disk has stalled learns about its successor only from the polls.
+        let was_succeeded =
+            self.contacts.last_round().iter().any(|other| other.node.time.is_some() && other.node.term >= self.log.raft_log.term());
+        let follows = was_succeeded || matches!(*self.leader.borrow(), Leader::There { .. });
+        match self.own_writer() {
+            Some(_) => ArchiveRole::Leader,
+            None if self.exclusion.refusal().is_some() || follows && !self.stopping.is_cancelled() => ArchiveRole::Follower,
+            None => ArchiveRole::Unknown,
+        }
     }
 }
 
@@ -226,7 +204,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn time(&self) -> Option<Timestamp> {
-        Some(self.member.clock.now().max(self.now()))
+        Some(self.member.clock.now().unwrap_or_else(|| self.member.clock.machine.now()).max(self.now()))
     }
 
     async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError> {
@@ -239,20 +217,13 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        self.barrier.pass().await?;
+        self.member.pass_barrier().await?;
         self.member.reads.checkpoint().await
     }
 
     fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
         let member = Arc::downgrade(&self.member);
-        let role = move || match member.upgrade() {
-            Some(member) if member.exclusion.has_unsound_data() || member.state.is_in_doubt() => ArchiveRole::Follower,
-            Some(member) if member.writer.borrow().is_some() => ArchiveRole::Leader,
-            Some(member) if !member.stopping.is_cancelled() && matches!(*member.leader.borrow(), Leader::There { .. }) => {
-                ArchiveRole::Follower
-            }
-            _ => ArchiveRole::Unknown,
-        };
+        let role = move || member.upgrade().map_or(ArchiveRole::Unknown, |member| member.archive_role());
         Arc::clone(&self.member.engine).archive_source(Box::new(role))
     }
 
@@ -266,19 +237,20 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     fn changes_end(&self) -> Result<FeedCursor, StoreError> {
         let end = self.member.log.feed.end();
-        // There is no history that a cursor could belong to.
-        if end.store == 0 { Err(Reason::NoLeader.into()) } else { Ok(end) }
+        // Without a cluster there is no history that a cursor could belong to.
+        self.member.exclusion.refusal().or((end.store == 0).then_some(Reason::NoLeader)).map_or(Ok(end), |reason| Err(reason.into()))
     }
 
     async fn read_changes(&self, query: FeedQuery, wait: Duration) -> Result<Held<FeedPage>, StoreError> {
-        if self.member.exclusion.has_unsound_data() {
-            return Err(Reason::NodeBehind.into());
-        }
         // The place may come from a node that is ahead of this one.
         if query.after.record > self.member.log.feed.end().record {
-            self.barrier.pass().await?;
+            self.member.pass_barrier().await?;
         }
-        self.member.reads.changes(query, wait).await
+        tokio::select! {
+            biased;
+            reason = self.member.exclusion.refused() => Err(reason.into()),
+            page = self.member.reads.changes(query, wait) => page,
+        }
     }
 
     fn applied_revision(&self) -> Revision {
@@ -320,7 +292,7 @@ impl<E: Replica> Store for ClusterStore<E> {
             Some(writer) => writer.stop().await,
             None => Ok(()),
         };
-        member.note_log_ends(&[]);
+        member.note_log_ends(std::iter::empty());
         member.hand_over().await;
         // Writes that other nodes sent here are done, and their answers on the way: without them the clients are told "unknown".
         tokio::time::sleep(LAST_ANSWERS).await;
@@ -353,7 +325,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn can_be_reopened(&self) -> bool {
-        self.member.is_reopening.load(Ordering::Acquire) || self.member.engine.is_stuck()
+        self.member.engine.is_stuck()
     }
 }
 

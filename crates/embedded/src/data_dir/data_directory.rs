@@ -7,7 +7,7 @@
 //! db-000001/    the tables, which keep the state; in `wal/` the write-ahead log
 //! MARK          how far acknowledged writes go (`log/wal/mark.rs`); ACCEPT_LOSS beside it lets one start go on without the missing ones
 //! ARCHIVE       the place of the continuous archive, and the last record that it has (`log/archive_hold.rs`)
-//! damaged/      tails that were cut off a damaged log; of a cluster's node also data that was set aside (`set_aside.rs`)
+//! damaged/      tails that were cut off a damaged log; of a cluster's node also the log from before `cluster recover`
 //! raft/         the log of a cluster's node; beside it LOG_ENDS and EXCLUDED (`cluster/divergence.rs`)
 //! RESERVE       room on the disk for a start; RESERVED_INODES/ beside it, room for new files
 //! checkpoints/  copies that are being read; what is there at a start is left over

@@ -7,7 +7,6 @@ mod from_backup;
 pub(crate) mod identity;
 mod lock;
 pub(crate) mod open_errors;
-pub(crate) mod set_aside;
 mod unwritten;
 
 pub(crate) use self::{

@@ -8,13 +8,19 @@ use std::{
 
 use kvstore_storage::Shortage;
 
-use crate::engine::WriteAvailability;
+use crate::{engine::WriteAvailability, log::wal::SEGMENT_BYTES};
 
 /// How long an answer of the system counts.
 const FRESH: Duration = Duration::from_millis(100);
 
 /// With fewer free inodes only deletes are taken: the engine makes a new file for each table.
 const FREE_INODES_MIN: u64 = 64;
+
+/// How many bytes of old log files must be deleted so that the next log file fits above the free-space threshold. Deleting them only below
+/// the threshold would reject writes once for every new file.
+pub(crate) const fn bytes_to_free(floor_bytes: u64, free_bytes: u64) -> u64 {
+    floor_bytes.saturating_add(SEGMENT_BYTES + SEGMENT_BYTES / 4).saturating_sub(free_bytes)
+}
 
 /// The disk that holds the data directory.
 pub(crate) struct Space {
@@ -54,9 +60,9 @@ impl Space {
         self.floor_bytes
     }
 
-    /// How much is missing to the floor.
+    /// See [`bytes_to_free`].
     pub(crate) fn missing_bytes(&self) -> u64 {
-        self.floor_bytes.saturating_sub(self.free_bytes())
+        bytes_to_free(self.floor_bytes, self.free_bytes())
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {

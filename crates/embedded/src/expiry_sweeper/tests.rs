@@ -5,7 +5,7 @@ use kvstore_types::{Item, Key, KeyRange, Mutation, Outcome, Projection, RangeQue
 
 use super::*;
 use crate::{
-    clock_discipline::{Counted, tests::Machine},
+    clock_discipline::tests::Machine,
     config::EmbeddedConfig,
     engine::{Proposal, ReadTier},
     memory::MemoryEngine,
@@ -25,10 +25,10 @@ struct House<E> {
 
 impl<E: Engine> House<E> {
     fn open(engine: &Arc<E>, machine: &Arc<Machine>) -> Self {
-        let (time, discipline) = StoreTime::start(&**engine, machine.clone(), Counted::Nothing).expect("what is known of the clock");
+        let (time, discipline) = StoreTime::start(&**engine, machine.clone()).expect("what is known of the clock");
         let time = Arc::new(time);
         let committer = Arc::new(Committer::start(Arc::clone(engine), Arc::clone(&time)).expect("a thread"));
-        let keeper = SweeperThread::new(engine, &committer, &time, discipline, Arc::default());
+        let keeper = SweeperThread::new(engine, &committer, &time, Some(discipline), Arc::default());
         Self { engine: Arc::clone(engine), time, committer, keeper }
     }
 

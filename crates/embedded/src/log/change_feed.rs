@@ -163,6 +163,11 @@ impl ChangeFeed {
         tail.latest.clear();
     }
 
+    /// Invalidates the cursors before a record, as if the log began there.
+    pub(crate) fn forget_until(&self, record: u64) {
+        self.tail.write().copied = record;
+    }
+
     /// Has cursors carry what tells this history from others, once that is known.
     pub(crate) fn belongs_to(&self, store: u32) {
         self.tail.write().end.store = store;

@@ -13,7 +13,7 @@ use std::{
 
 use async_trait::async_trait;
 use kvstore_conformance::{Fixture, START, Stop};
-use kvstore_embedded::{Accept, BoxStream, Connect, EmbeddedConfig, Membership, open_cluster, open_embedded};
+use kvstore_embedded::{Accept, BoxStream, Connect, EmbeddedConfig, Membership, open_cluster_with_timeout, open_embedded};
 use kvstore_storage::{Checkpoint, Clock, ManualClock, MemberRole, MemoryPlan, OpenError, Store, StoreState, SystemClock};
 use kvstore_types::{Consistency, Item, Key, Mutation, Outcome, Projection, Timestamp, Ttl, WriteBatch};
 use tempfile::TempDir;
@@ -25,6 +25,9 @@ use crate::{
 };
 
 pub(crate) const NODES: [&str; 3] = ["http://n1", "http://n2", "http://n3"];
+
+/// Lower than the default, because the conformance suite restarts clusters often.
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// The way from node to node.
 #[derive(Clone, Default)]
@@ -79,7 +82,7 @@ pub(crate) fn open_node(
         listener_problem: None,
         connect,
     };
-    let (store, accept) = open_cluster(config, clock, membership)?;
+    let (store, accept) = open_cluster_with_timeout(config, clock, membership, ELECTION_TIMEOUT)?;
     pipes.listen(url, accept);
     Ok(store)
 }

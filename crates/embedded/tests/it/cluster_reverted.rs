@@ -102,38 +102,35 @@ async fn fork(rig: &mut Rig, image: &Path) {
 
 /// The node that still had the write answered "no leader" for good, and all called themselves healthy.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_alone_has_committed_writes_of_a_later_term_sets_them_aside() {
+async fn a_node_that_alone_has_committed_writes_of_a_later_term_raises_the_alarm() {
     let dir = TempDir::new().expect("a directory");
     let image = dir.path().join("image");
     let mut rig = with_an_image(&image).await;
     move_lead(&rig, [0, 1], 6).await;
-    let former = rig.id(0);
     fork(&mut rig, &image).await;
-    joins_empty(rig, former).await;
+    keeps_its_data(rig).await;
 }
 
 /// A copy was installed over its tables without a word.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_alone_has_committed_writes_sets_them_aside_though_the_leader_has_purged() {
+async fn a_node_that_alone_has_committed_writes_raises_the_alarm_though_the_leader_has_purged() {
     let dir = TempDir::new().expect("a directory");
     let image = dir.path().join("image");
     let mut rig = with_an_image(&image).await;
-    let former = rig.id(0);
     fork(&mut rig, &image).await;
     move_lead(&rig, [1, 2], 3).await;
     let cursor = rig.node(1).changes_end().expect("a cursor");
     write_log(&rig, 1, FILE_MIB + 16).await;
     until("both have purged", async || is_gone(rig.node(1), cursor).await && is_gone(rig.node(2), cursor).await).await;
-    joins_empty(rig, former).await;
+    keeps_its_data(rig).await;
 }
 
 /// Both histories had an entry of the same term at the same index, so the leader said that it held it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_alone_has_committed_writes_sets_them_aside_though_the_terms_are_the_same() {
+async fn a_node_that_alone_has_committed_writes_raises_the_alarm_though_the_terms_are_the_same() {
     let dir = TempDir::new().expect("a directory");
     let image = dir.path().join("image");
     let mut rig = Rig::three().await;
-    let former = rig.id(0);
     stop_in_one_term(&mut rig, &[0, 1, 2]).await;
     copy_dir(&rig.data(1), &image).expect("copied");
 
@@ -150,7 +147,7 @@ async fn a_node_that_alone_has_committed_writes_sets_them_aside_though_the_terms
         rig.write(node, "instead", "3").await;
         rig.read(node, "instead").await;
     }
-    joins_empty(rig, former).await;
+    keeps_its_data(rig).await;
 }
 
 /// Stops the leader last, so that it has no successor.
@@ -162,24 +159,15 @@ async fn stop_in_one_term(rig: &mut Rig, nodes: &[usize]) {
     }
 }
 
-async fn joins_empty(mut rig: Rig, former: u64) {
+async fn keeps_its_data(mut rig: Rig) {
     rig.start(0).await;
-    until("it asks to be opened again", async || rig.node(0).can_be_reopened()).await;
-    rig.stop(0).await;
+    until("it raises the alarm", async || rig.node(0).status().problem.is_some_and(|problem| problem.contains("has diverged"))).await;
+    for node in 0..3 {
+        rig.stop(node).await;
+    }
+    recover(&rig.config(0)).await.expect("recovered");
     rig.start(0).await;
-    assert_ne!(rig.id(0), former);
-    until("it has replaced its former self", async || {
-        rig.cluster(1).voter_sets == [(0..3).map(|node| rig.id(node)).collect::<std::collections::BTreeSet<_>>()]
-    })
-    .await;
-    assert_eq!(rig.read(0, "first").await.as_deref(), Some("1"));
-
-    // What was set aside is a data directory, and has the write.
-    let (mut alone, aside) = (Rig::empty(), rig.data(0).join(format!("damaged/node-{former:016x}")));
-    copy_dir(&aside, &alone.data(0)).expect("copied");
-    recover(&alone.config(0)).await.expect("recovered");
-    alone.start(0).await;
-    assert_eq!(alone.read(0, "later").await.as_deref(), Some("2"));
+    assert_eq!(rig.read(0, "later").await.as_deref(), Some("2"));
 }
 
 async fn recover(config: &EmbeddedConfig) -> Result<(), OpenError> {

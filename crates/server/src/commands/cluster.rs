@@ -192,10 +192,12 @@ async fn warn_of_silent_members(client: &Client) -> io::Result<()> {
     for MemberHealth { member, .. } in
         members.into_iter().filter(|node| node.reachable == Some(false) && node.member.last_contact_ms.is_some())
     {
-        let advice = format!(
-            "{} does not answer, and still counts for the majority; if it is lost: kvstore cluster remove {}",
-            member.url, member.id
-        );
+        let effect = if member.role == "learner" {
+            "is only a learner, so it does not affect the majority"
+        } else {
+            "still counts for the majority"
+        };
+        let advice = format!("{} does not answer, and {effect}; if it is lost: kvstore cluster remove {}", member.url, member.id);
         writeln!(io::stderr(), "{}", escape(advice.as_bytes()))?;
     }
     Ok(())

@@ -36,6 +36,16 @@ pub(crate) fn log_mib(data: &Path) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>() >> 20
 }
 
+/// Compiles the torture tool's library, and returns its path.
+pub(crate) fn compile_shim(nodes: &Nodes) -> PathBuf {
+    let (source, library) =
+        (Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/torture/shim/fail.c"), nodes.data(0).with_extension("so"));
+    let mut compile = Command::new("cc");
+    compile.args(["-shared", "-fPIC", "-o"]).args([&library, &source]);
+    expect_exit(&run(compile, b""), 0);
+    library
+}
+
 struct Cluster {
     running: Vec<Server>,
     nodes: Nodes,
@@ -44,11 +54,7 @@ struct Cluster {
 impl Cluster {
     fn start() -> Self {
         let nodes = Nodes::new(3);
-        let (source, library) =
-            (Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/torture/shim/fail.c"), nodes.data(0).with_extension("so"));
-        let mut compile = Command::new("cc");
-        compile.args(["-shared", "-fPIC", "-o"]).args([&library, &source]);
-        expect_exit(&run(compile, b""), 0);
+        let library = compile_shim(&nodes);
         let start = |node: usize| {
             let mut command = nodes.command(node, &NODES);
             command.args(["--memory-mb", &MEMORY_MIB.to_string(), "--changes-kept-mb", "0"]);

@@ -1,6 +1,4 @@
-//! What an operator sees of a cluster: `kvstore cluster status` and `lead`, health, readiness and metrics; and a node that opens itself again.
-
-use std::{fs, process::Command};
+//! What an operator sees of a cluster: `kvstore cluster status` and `lead`, health, readiness and metrics.
 
 use crate::{
     cluster_nodes::Nodes,
@@ -71,34 +69,4 @@ fn a_short_secret_begins_no_cluster_off_loopback() {
     expect_exit(&refused, 2);
     assert!(text(&refused.stderr).contains("fewer than 16 bytes"), "{}", text(&refused.stderr));
     expect_exit(&init("0123456789abcdef"), 0);
-}
-
-#[test]
-fn a_node_that_knew_more_names_its_revisions_and_joins_empty_by_itself() {
-    let nodes = Nodes::new(4);
-    let running = ALL.map(|node| nodes.start(node, &ALL));
-    eventually("a first write", || running[0].client(&["put", "a", "1", "--idempotency-key", "a"], b"").status.success());
-    wait_until_sound(&running[0]);
-    let [first, second, third] = running;
-    second.stop();
-    third.stop();
-    // The image of the second node, in the place of a fourth.
-    assert!(Command::new("cp").arg("-a").args([nodes.data(1), nodes.data(3)]).status().expect("cp").success());
-    let second = nodes.start(1, &ALL);
-    eventually("the write that is lost", || first.client(&["put", "b", "2", "--idempotency-key", "b"], b"").status.success());
-    first.stop();
-    second.stop();
-    fs::remove_dir_all(nodes.data(1)).expect("removed");
-    fs::rename(nodes.data(3), nodes.data(1)).expect("put back");
-
-    let [second, third] = [1, 2].map(|node| nodes.start(node, &ALL));
-    for node in [1, 2, 1, 2] {
-        hand_lead_to(&second, &nodes.address(node));
-    }
-    let first = nodes.start(0, &ALL);
-    let said = first.wait_for("sets its data aside");
-    assert!(said.contains(r#""revisions":"2 to 2""#), "{said}");
-    first.wait_for("the store is opened again");
-    wait_until_sound(&third);
-    eventually("it serves the cluster's data", || text(&first.client(&["get", "a"], b"").stdout) == "1");
 }

@@ -14,6 +14,7 @@ mod check;
 mod chromium;
 mod client_packages;
 mod clients;
+mod cluster_faults;
 mod cluster_feed;
 mod cluster_growth;
 mod cluster_nodes;

@@ -34,12 +34,12 @@ pub(super) struct Leader {
 }
 
 impl Deployment {
-    /// Starts a cluster. The inner error is the reason why this machine can't do that.
-    pub(super) async fn start(setup: &Setup, count: u8, mutant: Option<&str>) -> anyhow::Result<Result<Self, String>> {
+    /// Starts a cluster whose nodes have one additional environment variable. The inner error is the reason why this machine can't do that.
+    pub(super) async fn start(setup: &Setup, count: u8, variable: (&'static str, &str)) -> anyhow::Result<Result<Self, String>> {
         let shim = Shim::compile(&setup.scratch).await?;
         let mut machines = Vec::new();
         for number in 1..=count + 1 {
-            match Node::new(setup, &shim, number, mutant)? {
+            match Node::new(setup, &shim, number, variable)? {
                 Ok(node) => machines.push(node),
                 Err(why) => return Ok(Err(why)),
             }

@@ -35,6 +35,12 @@ pub(super) enum Fault {
     /// The leader and one node lose each other; the others see both.
     PartialPartition,
     DiskSlow,
+    /// The round-trip time between all nodes is 150 ms.
+    NetworkLatency,
+    /// Every node's syncs take 0.5 to 1.5 s, and the times keep changing.
+    AllDisksSlow,
+    /// One node's clock is wrong by minutes or days. No lease may expire early.
+    WrongClock,
     /// A large value is written while all links are slow.
     LinksSlow,
     /// The others can't connect to the leader; writes must go on at all nodes.
@@ -64,7 +70,7 @@ pub(super) enum Fault {
     TableByteFlipped,
     /// A majority is lost for good, `cluster recover`; the first attempt fails.
     MajorityLost,
-    /// All nodes but one are put back from older images; that one must set its data aside.
+    /// All nodes but one are put back from older images; that one must raise the divergence alarm.
     MajorityPutBack,
     /// A node is down until the others have deleted the log that it needs.
     LeftBehind,
@@ -84,7 +90,7 @@ pub(super) enum Fault {
 
 impl Fault {
     /// The faults that may overlap another one. They last for a moment, and start no process.
-    pub(super) const SECOND: [Self; 9] = [
+    pub(super) const SECOND: [Self; 11] = [
         Self::LeaderPaused,
         Self::NodePaused,
         Self::NodeDeaf,
@@ -94,6 +100,8 @@ impl Fault {
         Self::LeaderIsolated,
         Self::PartialPartition,
         Self::DiskSlow,
+        Self::NetworkLatency,
+        Self::WrongClock,
     ];
 
     /// Whether it writes a file of the log or more, which takes most of the time of a run.
@@ -112,6 +120,7 @@ impl Fault {
             || matches!(
                 self,
                 Self::PowerCut
+                    | Self::WrongClock
                     | Self::LogSyncFails
                     | Self::DirectoryPutBack
                     | Self::LogByteFlipped

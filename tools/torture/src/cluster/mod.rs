@@ -45,6 +45,9 @@ pub(crate) struct Options {
     /// Requests a second of all clients together, at most. A low rate lets several runs share a machine.
     #[arg(long, default_value_t = 2_000)]
     rate: u32,
+    /// The election timeout of all nodes.
+    #[arg(long, default_value_t = 1_000)]
+    election_timeout_ms: u64,
     /// How many times the leader is killed, to measure how long there is none.
     #[arg(long, default_value_t = 100)]
     failovers: u32,
@@ -54,11 +57,12 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(setup: &Setup, options: &Options, summary: &mut Summary) {
-    let mut deployment = match Deployment::start(setup, options.nodes, None).await {
-        Ok(Ok(deployment)) => deployment,
-        Ok(Err(why)) => return summary.add("cluster", not_run(why)),
-        Err(error) => return summary.add("cluster", Err(error)),
-    };
+    let mut deployment =
+        match Deployment::start(setup, options.nodes, ("KVSTORE_ELECTION_TIMEOUT_MS", &options.election_timeout_ms.to_string())).await {
+            Ok(Ok(deployment)) => deployment,
+            Ok(Err(why)) => return summary.add("cluster", not_run(why)),
+            Err(error) => return summary.add("cluster", Err(error)),
+        };
     let pace = Pace(options.rate);
     if options.failovers > 0 {
         summary.add("leader killed", failovers::run(&mut deployment, options.failovers, End::Killed, pace).await);

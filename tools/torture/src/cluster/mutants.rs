@@ -74,7 +74,7 @@ pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<Repo
         let began = Instant::now();
         let setup = Setup { binary: setup.binary.clone(), scratch: setup.scratch.join(name) };
         std::fs::create_dir(&setup.scratch)?;
-        let deployment = match Deployment::start(&setup, 3, Some(name)).await? {
+        let deployment = match Deployment::start(&setup, 3, ("KVSTORE_MUTANT", name)).await? {
             Ok(deployment) => deployment,
             Err(why) => return not_run(why),
         };

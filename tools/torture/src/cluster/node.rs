@@ -37,6 +37,7 @@ pub(super) struct Node {
     /// The address that its own connections come from.
     pub(super) source: IpAddr,
     pub(super) syncs: Syncs,
+    pub(super) clock: WallClock,
     pub(super) files: DataDir,
     /// A place for an image of its files.
     pub(super) image: DataDir,
@@ -50,9 +51,13 @@ pub(super) struct Node {
 #[derive(Debug, Clone)]
 pub(super) struct Syncs(PathBuf);
 
+/// The file from which the shim reads the error of a node's system clock.
+#[derive(Debug, Clone)]
+pub(super) struct WallClock(PathBuf);
+
 impl Node {
-    /// A node that does not run yet. The inner error is the reason why this machine can't have one.
-    pub(super) fn new(setup: &Setup, shim: &Shim, number: u8, mutant: Option<&str>) -> anyhow::Result<Result<Self, String>> {
+    /// A node that does not run yet, with one additional environment variable. The inner error is the reason why this machine can't have one.
+    pub(super) fn new(setup: &Setup, shim: &Shim, number: u8, variable: (&'static str, &str)) -> anyhow::Result<Result<Self, String>> {
         let name = format!("node-{number}");
         let disk = match Disk::mounted(&setup.scratch, &name, DISK_MIB)? {
             Ok(disk) => disk,
@@ -61,7 +66,9 @@ impl Node {
         let (mut launch, trigger) = shim.launch(setup, &name)?;
         let source = IpAddr::from(Ipv4Addr::new(127, 0, 1, number));
         launch.data_dir = disk.path.join("data");
+        let clock = WallClock(trigger.with_extension("clock"));
         launch.environment.extend([
+            ("TORTURE_CLOCK", clock.0.clone().into()),
             ("TORTURE_SOURCE", source.to_string().into()),
             ("KVSTORE_MEMORY_MB", MEMORY_MIB.to_string().into()),
             ("KVSTORE_FREE_SPACE_FLOOR_MB", "16".into()),
@@ -69,7 +76,7 @@ impl Node {
             ("KVSTORE_CHANGES_KEPT_MB", "0".into()),
             ("KVSTORE_CHANGES_KEPT_HOURS", "0".into()),
         ]);
-        launch.environment.extend(mutant.map(|mutant| ("KVSTORE_MUTANT", mutant.into())));
+        launch.environment.insert(variable.0, variable.1.into());
         Ok(Ok(Self {
             server: None,
             client: Client::new(&launch.url(), None)?.with_retries(Retries::KeyedWrites),
@@ -77,6 +84,7 @@ impl Node {
             links: Arc::new(Proxy::start(launch.port())?),
             source,
             syncs: Syncs(trigger),
+            clock,
             files: DataDir(launch.data_dir.clone()),
             image: DataDir(setup.scratch.join(format!("{name}.image"))),
             log: setup.scratch.join(format!("{name}.log")),
@@ -178,5 +186,11 @@ impl Syncs {
     /// Another fault may have done so before.
     pub(super) fn heal(&self) {
         std::fs::remove_file(&self.0).ok();
+    }
+}
+
+impl WallClock {
+    pub(super) fn shift(&self, seconds: i64) -> std::io::Result<()> {
+        std::fs::write(&self.0, seconds.to_string())
     }
 }

@@ -11,7 +11,8 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::fault::Fault;
 
-const LENGTH_MS: std::ops::Range<u64> = 100..2_500;
+/// About half of the faults outlast the default election timeout.
+const LENGTH_MS: std::ops::Range<u64> = 100..3_500;
 const DELAY_MS: std::ops::Range<u64> = 0..600;
 
 /// The share of the faults that get a second one, of those that may.
@@ -59,6 +60,12 @@ impl Draw {
     fn new(fault: Fault, random: &mut StdRng) -> Self {
         let [length, delay] = [LENGTH_MS, DELAY_MS].map(|range| Duration::from_millis(random.random_range(range)));
         Self { fault, length, delay, coin: random.random(), pick: random.random_range(0..1 << 30) }
+    }
+
+    /// An error of ten minutes to two days, in either direction.
+    pub(super) fn clock_error_seconds(&self) -> i64 {
+        let seconds = [600, 3_600, 172_800].get(self.pick / 16 % 3).copied().unwrap_or_default();
+        if self.coin { seconds } else { -seconds }
     }
 
     /// Any of `count` nodes.

@@ -90,7 +90,7 @@ impl Run {
         let contents = eventually("the nodes agree", async || self.common_contents().await).await?;
         self.listeners.check(&ops, &contents).await?;
         for node in self.deployment.members() {
-            anyhow::ensure!(!node.has_logged("was decided on another state"), "{} passed over an entry", node.name);
+            anyhow::ensure!(!node.has_logged("was decided on another state"), "{} met a misplaced entry", node.name);
             anyhow::ensure!(!node.has_logged("panicked"), "{} panicked", node.name);
             eventually("a node at rest is within its limits", async || limits::check_at_rest(node)).await?;
         }

@@ -2,7 +2,7 @@
 
 use std::{future::Future, path::Path, pin::pin, sync::Arc};
 
-use kvstore_storage::{ArchiveRole, Budget, MemoryPlan, Position, RecordId};
+use kvstore_storage::{Budget, MemoryPlan, Position};
 use kvstore_types::{FeedCursor, FeedQuery, Key, Projection, Revision};
 use openraft::{BasicNode, EntryPayload, RaftNetworkFactory as _, RaftNetworkV2 as _, entry::RaftEntry as _, network::RPCOption};
 use tempfile::TempDir;
@@ -11,6 +11,7 @@ use super::*;
 use crate::{
     cluster::{
         handshake::Secrets,
+        log_ends::LogEnds,
         network::Network,
         peers::Peers,
         quorum_log::QuorumLog,
@@ -53,10 +54,15 @@ impl Follower {
             Ok(Arc::new(QuorumLog::new(feed, log, Arc::default())))
         });
         let (engine, (log, feed)) = (Arc::new(engine.expect("an engine")), opened.expect("it was opened"));
-        let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&feed), Arc::default(), log.passed_over()).expect("a state");
+        let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&feed), Arc::default()).expect("a state");
         // A call that is sent never ends.
-        let peers = Arc::new(Peers::new(1, Secrets::new("unused", None), Arc::new(|_| Box::pin(std::future::pending()))));
-        let network = Network { peers, snapshots: Snapshots::new(Arc::clone(&engine) as _), log: log.clone() };
+        let peers = Arc::new(Peers::new(1, Secrets::new("unused", None), Arc::new(|_| Box::pin(std::future::pending())), DEADLINE));
+        let network = Network {
+            peers,
+            snapshots: Snapshots::new(Arc::clone(&engine) as _),
+            log: log.clone(),
+            log_ends: Arc::new(LogEnds::open(dir)),
+        };
         let raft = Raft::new(1, Arc::default(), network.clone(), log.clone(), state.clone()).await.expect("Raft");
         Self { intake: Intake::new(raft, log, state.applied()), engine, feed, network, state }
     }
@@ -198,46 +204,31 @@ async fn an_old_term_with_the_commit_index_of_a_later_one_commits_nothing() {
     assert!(sent.as_ref().is_err_and(|error| error.to_string().contains("term is over")), "a node in term 3 sent it: {sent:?}");
 }
 
-/// A listener that was behind was given a delete that no node had done.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_history_has_no_changes_of_an_entry_that_was_passed_over() {
+async fn nothing_is_applied_from_a_misplaced_entry_on() {
     let dir = TempDir::new().expect("a directory");
     let node = Follower::start(dir.path()).await;
-    node.commit(1, vec![delete(1, 0, "first", 0), delete(1, 1, "decided on another state", 0), delete(1, 2, "last", 1)]).await;
-    assert_eq!(node.changed_keys(), ["first", "last"]);
-    let source = Arc::clone(&node.engine).archive_source(Box::new(|| ArchiveRole::Leader)).expect("it has an archive");
-    let archived = source.read_after(RecordId::default(), u64::MAX).expect("readable");
-    let revisions: Vec<_> = archived.iter().map(|record| (record.heads.is_empty(), record.position.map(|at| at.revision.0))).collect();
-    assert_eq!(revisions, [(false, Some(1)), (true, None), (false, Some(2))], "as the archive reads it");
-    node.engine.flush().expect("flushed");
-    let restarted = crate::cluster::passed_over::PassedOver::default();
-    restarted.load(&*node.engine).expect("readable");
-    assert_eq!([0, 1, 2].map(|index| restarted.took_effect(index)), [true, false, true].map(Some), "as the tables have it");
+    let entries = [delete(1, 0, "first", 0), delete(1, 1, "decided on another state", 0), blank(1, 2), delete(1, 3, "last", 1)];
+    node.commit(1, entries[..1].to_vec()).await;
+    node.intake.append(request(1, Some(log_id(1, 0)), entries[1..].to_vec(), Some(log_id(1, 3)))).await.expect("taken");
+    node.intake.raft.wait(Some(DEADLINE)).applied_index(Some(3), "all entries reached the state machine").await.expect("in time");
+    assert_eq!((node.state.misplaced(), node.engine.applied().number), (Some(1), 1));
+    assert_eq!(node.changed_keys(), ["first"]);
 }
 
-/// It went on counting entries, passed the read barrier with old data, and could lead.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_passed_over_an_entry_is_in_doubt_until_its_state_is_confirmed() {
+async fn watchers_cannot_read_an_entry_that_an_earlier_version_skipped() {
     let dir = TempDir::new().expect("a directory");
-    let follower = Follower::start(dir.path()).await;
-    follower.commit(1, vec![delete(1, 0, "fits", 0), delete(1, 1, "misplaced", 7), blank(1, 2)]).await;
-    follower.state.end_doubt(1);
-    assert!(follower.state.is_in_doubt(), "neither a blank entry nor an agreement from before says anything");
-    follower.state.end_doubt(3);
-    assert!(!follower.state.is_in_doubt(), "another node has the same position");
-    follower.commit(1, vec![delete(1, 3, "misplaced", 7)]).await;
-    assert!(follower.state.is_in_doubt());
-    follower.commit(1, vec![delete(1, 4, "fits", 1)]).await;
-    assert!(!follower.state.is_in_doubt(), "the leader had the same position");
-}
-
-/// A leader adopted its own early vote for the next term, and led on in the earlier one.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_vote_for_this_node_in_a_term_that_it_has_not_begun_is_an_abstention() {
-    let dir = TempDir::new().expect("a directory");
-    let mut follower = Follower::start(dir.path()).await;
-    follower.commit(3, vec![blank(3, 0)]).await;
-    let (connection, own) = (follower.network.new_client(2, &BasicNode::new("n2")).await, Vote::new(3, 1));
-    let seen = [Vote::new(3, 1), Vote::new(4, 1), Vote::new(4, 2)].map(|vote| connection.disowned(vote, &own));
-    assert_eq!(seen, [Vote::new(3, 1), Vote::new(4, 0), Vote::new(4, 2)]);
+    let node = Follower::start(dir.path()).await;
+    node.commit(1, vec![delete(1, 0, "first", 0)]).await;
+    let cursor = node.feed.end();
+    // The stored list begins with the index from which it is complete.
+    let record = CommitRecord { meta: vec![("passed-over".into(), vec![0, 1])], ..node.engine.unchanged() };
+    node.commit(1, vec![Entry::new(log_id(1, 1), EntryPayload::Normal(Proposal::new(node.engine.position(), record)))]).await;
+    StateMachine::new(Arc::clone(&node.engine) as _, Arc::clone(&node.feed), Arc::default()).expect("a restart");
+    let read = |after| {
+        node.feed.read(&FeedQuery { after, prefix: "".into(), limit: 1, projection: Projection::Full }, &Found::default(), ReadTier::Disk)
+    };
+    assert!(matches!(read(cursor), Err(kvstore_storage::EngineError::Purged)));
+    assert!(read(node.feed.end()).is_ok());
 }

@@ -4,6 +4,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
 use super::contents::Contents;
+use crate::cluster::raft_types::Vote;
 
 #[derive(Default)]
 pub(super) struct LogState {
@@ -13,6 +14,7 @@ pub(super) struct LogState {
     pub(super) changed: Condvar,
     /// Wakes tasks: a record was written or could not be, or the vote changed.
     pub(super) progress: watch::Sender<()>,
+    pub(super) vote: watch::Sender<Option<Vote>>,
     /// Writes wait while a test holds it, and fail with the error in it.
     #[cfg(test)]
     pub(super) disk_fault: tokio::sync::Mutex<Option<std::io::ErrorKind>>,

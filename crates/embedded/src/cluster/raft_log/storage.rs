@@ -163,6 +163,7 @@ impl RaftLogStorage<Types> for RaftLog {
             contents.vote = Some(*vote);
             contents.append(Vec::new(), Some(IOFlushed::signal(tell)));
         })?;
+        self.0.state.vote.send_replace(Some(*vote));
         self.0.state.progress.send_replace(());
         told.await.map_err(io::Error::other)?
     }

@@ -1,4 +1,4 @@
-//! `SyncTimes`: how long the log's disk takes, for the choice of a leader. It is given the time.
+//! `SyncTimes`: how long the log's disk takes, for health and for the choice of a successor. It is given the time.
 
 use std::time::{Duration, Instant};
 
@@ -34,22 +34,4 @@ impl SyncTimes {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_delay_is_that_of_most_recent_syncs_or_of_the_running_one() {
-        let (mut times, mut now, slow) = (SyncTimes::default(), Instant::now(), Duration::from_millis(400));
-        let mut delays = Vec::new();
-        for _ in 0..3 {
-            times.begin(now);
-            now += slow;
-            times.end(now);
-            delays.push(times.delay(now));
-        }
-        assert_eq!(delays, [Duration::ZERO, Duration::ZERO, slow]);
-        assert_eq!(times.delay(now + 2 * SAMPLE_AGE_MAX), Duration::ZERO, "long after them");
-        times.begin(now);
-        assert_eq!(times.delay(now + 5 * slow), 5 * slow, "while one stands still");
-    }
-}
+mod tests;

@@ -110,8 +110,7 @@ impl StoreBuilder<Types, RaftLog, StateMachine> for Builder {
             Ok(Arc::new(QuorumLog::new(feed, opened, Arc::default())))
         });
         let (log, feed) = log.expect("it was opened");
-        let state =
-            StateMachine::new(Arc::new(engine.expect("an engine")), feed, Arc::default(), log.passed_over()).expect("a state machine");
+        let state = StateMachine::new(Arc::new(engine.expect("an engine")), feed, Arc::default()).expect("a state machine");
         Ok(((), log, state))
     }
 }

@@ -11,7 +11,7 @@ use kvstore_types::encoding::Writer as _;
 
 use super::{copy::Copy, inbox::PIECE_WAIT_MAX};
 use crate::cluster::{
-    messages::{FAILED, SNAPSHOT_OFFER, SNAPSHOT_PIECE, version_of},
+    messages::SNAPSHOT_PIECE,
     peers::{Peers, Purpose},
 };
 
@@ -34,28 +34,14 @@ pub(crate) struct Recipient<'a> {
 
 impl Recipient<'_> {
     /// Calls the node, which has to read so many bytes before it answers.
-    pub(super) async fn call(&self, kind: u8, body: Vec<u8>, bytes: u64) -> io::Result<Bytes> {
+    pub(super) async fn call(&self, kind: u8, body: Bytes, bytes: u64) -> io::Result<Bytes> {
         let limit = PIECE_WAIT_MAX + Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND_MIN);
-        let called = tokio::time::timeout(limit, self.peers.call(self.id, self.url, Purpose::Snapshots, kind, body.into())).await?;
-        match called.map_err(io::Error::other)? {
-            answer if answer.kind == FAILED => Err(io::Error::other(String::from_utf8_lossy(&answer.body).into_owned())),
-            answer => Ok(answer.body),
-        }
+        tokio::time::timeout(limit, self.peers.call(self.id, self.url, Purpose::Snapshots, kind, body)).await?.map_err(io::Error::other)
     }
 
-    /// Finds out whether the node is there, and its version.
+    /// Finds out whether the node is there.
     pub(super) async fn reach(&self) -> io::Result<()> {
-        tokio::time::timeout(PIECE_WAIT_MAX, self.peers.poll(self.id, self.url, None)).await?.map(drop).map_err(io::Error::other)
-    }
-
-    /// Asks whether it has room for a copy of this size.
-    pub(super) async fn offer(&self, bytes: u64) -> io::Result<()> {
-        if self.peers.version(self.id) < version_of(SNAPSHOT_OFFER) {
-            return Ok(());
-        }
-        let mut offer = Vec::new();
-        offer.put_varint(bytes);
-        self.call(SNAPSHOT_OFFER, offer, 0).await.map(drop)
+        tokio::time::timeout(PIECE_WAIT_MAX, self.peers.poll(self.id, self.url)).await?.map(drop).map_err(io::Error::other)
     }
 
     pub(super) async fn send_files(&self, copy: &Copy) -> io::Result<()> {
@@ -70,7 +56,7 @@ impl Recipient<'_> {
                 let read = tokio::task::block_in_place(|| from.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut piece))?;
                 // An empty file is a file too.
                 if read > 0 || offset == 0 {
-                    self.call(SNAPSHOT_PIECE, piece, 0).await?;
+                    self.call(SNAPSHOT_PIECE, piece.into(), 0).await?;
                 }
                 offset += read as u64;
                 if read < PIECE_BYTES {

@@ -40,7 +40,7 @@ use self::{
     ahead::{Ahead, Filling, Prepared},
     closed::ClosedSegments,
     record::{ALIGNMENT, HEADER_BYTES, Header},
-    segment::{FIRST_RECORD, Name, SEGMENT_BYTES},
+    segment::{FIRST_RECORD, Name},
 };
 pub(crate) use self::{
     closed::ClosedSegment,
@@ -50,6 +50,7 @@ pub(crate) use self::{
     rebuilt::RebuiltLog,
     record::RecordId,
     recovery::Recovery,
+    segment::SEGMENT_BYTES,
 };
 use crate::{
     config::ChangesKept,

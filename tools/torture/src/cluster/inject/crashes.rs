@@ -20,7 +20,7 @@ const BEHIND: Duration = Duration::from_millis(600);
 /// A node that has not deleted a full file of its log after so long waits for a flush.
 const PURGE_WAIT: Duration = Duration::from_secs(3);
 
-/// Longer than the shortest election time-out.
+/// Longer than a heartbeat may take, and close to the longest sync that the default election timeout supports.
 const VERY_SLOW_SYNC: Duration = Duration::from_millis(400);
 
 pub(super) async fn kill(deployment: &mut Deployment, nodes: &[usize], draw: &Draw) -> anyhow::Result<()> {

@@ -9,8 +9,8 @@ use crate::cluster::ballast;
 use crate::cluster::deployment::Deployment;
 use crate::cluster::fault::Fault;
 
-/// The delay of each 16 KiB: about 50 Mb/s, so that a large value takes longer than an election time-out.
-const SLOW_LINK: Duration = Duration::from_millis(2);
+/// The delay of each 16 KiB: about 20 Mb/s, so that a large value takes longer than a heartbeat may.
+const SLOW_LINK: Duration = Duration::from_millis(6);
 
 pub(super) async fn write_over_slow_links(deployment: &mut Deployment, writer: usize) -> anyhow::Result<()> {
     deployment.members().for_each(|node| node.links.set_both(Flow::Delay(SLOW_LINK)));

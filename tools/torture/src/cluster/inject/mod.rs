@@ -3,6 +3,7 @@
 mod copies;
 mod crashes;
 mod disks;
+mod environment;
 mod links;
 mod members;
 mod restores;
@@ -49,6 +50,11 @@ async fn first(deployment: &mut Deployment, draw: &Draw, leader: usize, targets:
         | Fault::LeaderIsolated
         | Fault::PartialPartition
         | Fault::DiskSlow => targets.disturb(draw).await,
+        Fault::NetworkLatency => environment::add_latency(deployment, draw).await,
+        Fault::AllDisksSlow => environment::slow_all_disks(deployment, draw).await,
+        Fault::WrongClock => {
+            environment::shift_clock(deployment, if (draw.pick / 64).is_multiple_of(2) { leader } else { follower }, draw).await
+        }
         Fault::LinksSlow => links::write_over_slow_links(deployment, any).await,
         Fault::LeaderPortClosed => links::close_port(deployment, leader).await,
         Fault::DiskFull => disks::fill(deployment, any, draw).await,

@@ -58,7 +58,7 @@ pub(super) async fn put_back_tables(deployment: &mut Deployment, index: usize) -
     operator::replace(deployment, index, id).await
 }
 
-/// The others elect a leader without a write that `survivor` has. It must then give that write up in the open, and agree with them.
+/// The others elect a leader without a write that `survivor` has. It must raise the divergence alarm, and is then replaced.
 pub(super) async fn put_back_majority(deployment: &mut Deployment, survivor: usize) -> anyhow::Result<()> {
     let (id, others) = (operator::id_of(deployment, survivor).await?, deployment.all_but(&[survivor]));
     take_images(deployment, &others).await?;
@@ -70,14 +70,19 @@ pub(super) async fn put_back_majority(deployment: &mut Deployment, survivor: usi
     deployment.kill_nodes(&others).await?;
     put_back(deployment, &others).await?;
     deployment.put(&others, LOST, &Bytes::from_static(b"without the survivor")).await?;
+    for other in &others {
+        deployment.until_serving(*other).await?;
+    }
     deployment.start_node(survivor).await?;
-    let aside = deployment.node(survivor)?.files.set_aside().join(format!("node-{id}"));
-    eventually("a node that knew more than its cluster sets its data aside, and joins empty", async || {
-        anyhow::ensure!(aside.join("CURRENT").exists(), "there is no data in {}", aside.display());
-        deployment.node(survivor)?.check_serving().await
+    let node = deployment.node(survivor)?;
+    eventually("a node that has more than its leader raises the divergence alarm", async || {
+        let health = node.probe.health().await?.document.to_string();
+        anyhow::ensure!(health.contains("the leader lacks acknowledged writes"), "{health}");
+        Ok(())
     })
     .await?;
-    Ok(std::fs::remove_dir_all(aside)?)
+    anyhow::ensure!(node.check_serving().await.is_err(), "{} serves though it has diverged", node.name);
+    operator::replace(deployment, survivor, id).await
 }
 
 pub(super) async fn recover(deployment: &mut Deployment, survivor: usize) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! Transient faults: pauses, broken links, a slow disk. They hold handles to the nodes and not the deployment, so that they can overlap
+//! Transient faults: pauses, broken links, a slow disk, a wrong clock. They hold handles to the nodes and not the deployment, so that they can overlap
 //! any other fault.
 
 use std::net::IpAddr;
@@ -12,10 +12,12 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 
 use crate::cluster::deployment::Deployment;
 use crate::cluster::fault::Fault;
-use crate::cluster::node::{Node, Syncs};
+use crate::cluster::node::{Node, Syncs, WallClock};
 use crate::cluster::plan::Draw;
 
 pub(super) const SLOW_SYNC: Duration = Duration::from_millis(150);
+/// The latency in each direction.
+pub(super) const LATENCY: Duration = Duration::from_millis(75);
 
 /// The members at the beginning of a step.
 pub(super) struct Targets {
@@ -27,6 +29,7 @@ struct Target {
     links: Arc<Proxy>,
     source: IpAddr,
     syncs: Syncs,
+    clock: WallClock,
     /// A pidfd: the other fault may end the process, and its id may be reused.
     process: OwnedFd,
 }
@@ -36,7 +39,13 @@ impl Targets {
         let target = |node: &Node| {
             let pid = node.server.as_ref().and_then(|server| Pid::from_raw(server.process.pid().cast_signed()));
             let process = pidfd_open(pid.context("a member does not run")?, PidfdFlags::empty())?;
-            anyhow::Ok(Target { links: Arc::clone(&node.links), source: node.source, syncs: node.syncs.clone(), process })
+            anyhow::Ok(Target {
+                links: Arc::clone(&node.links),
+                source: node.source,
+                syncs: node.syncs.clone(),
+                clock: node.clock.clone(),
+                process,
+            })
         };
         Ok(Self { nodes: deployment.members().map(target).collect::<Result<_, _>>()?, leader })
     }
@@ -54,6 +63,15 @@ impl Targets {
                 any.syncs.delay(SLOW_SYNC)?;
                 tokio::time::sleep(draw.length).await;
                 any.syncs.heal();
+            }
+            Fault::NetworkLatency => {
+                self.nodes.iter().for_each(|node| node.links.set_both(Flow::Latency(LATENCY)));
+                heal_after(draw, &self.nodes.iter().collect::<Vec<_>>()).await;
+            }
+            Fault::WrongClock => {
+                any.clock.shift(draw.clock_error_seconds())?;
+                tokio::time::sleep(draw.length).await;
+                any.clock.shift(0)?;
             }
             Fault::NodeDeaf | Fault::AnswersLost | Fault::LinksRefused => {
                 match draw.fault {

@@ -1,0 +1,64 @@
+//! How the cluster clock of three voters reacts to their system clocks.
+
+use kvstore_storage::ManualClock;
+
+use super::*;
+
+const SECOND: i64 = 1_000_000;
+const NOW: i64 = 1_000_000 * SECOND;
+
+/// System clocks that are ahead of the cluster clock by these numbers of seconds.
+fn readings(offsets: &[i64]) -> Readings {
+    Readings {
+        voters: offsets.iter().map(|offset| (NOW + offset * SECOND, NOW + offset * SECOND)).collect(),
+        majority: 2,
+        leader: None,
+        stamp: 0,
+    }
+}
+
+/// The correction in milliseconds, one second after the previous one.
+fn correction(readings: &Readings) -> Option<i64> {
+    readings.corrected(NOW, Some(Duration::from_secs(1))).map(|time| (time - NOW) / 1_000)
+}
+
+#[test]
+fn only_a_majority_moves_the_clock() {
+    for (offsets, millis) in [
+        (&[0, 0, 600][..], 0),
+        (&[0, 0, -600], 0),
+        (&[0, 600], 0),
+        (&[0, -600], 0),
+        (&[600], 0),
+        (&[-600, 0, 600], 0),
+        (&[0, 600, 601], 600_000),
+        (&[0, 600, 9_000], 500),
+        (&[0, -600, -600], -500),
+    ] {
+        assert_eq!(correction(&readings(offsets)), Some(millis), "{offsets:?}");
+    }
+}
+
+#[test]
+fn a_delayed_response_does_not_slow_the_clock() {
+    assert_eq!(correction(&Readings { voters: vec![(NOW - SECOND, NOW); 3], ..readings(&[]) }), Some(0));
+}
+
+#[test]
+fn the_clock_starts_from_a_majority_or_the_leader_but_never_before_the_last_entry() {
+    assert_eq!(readings(&[600]).corrected(NOW, None), None);
+    assert_eq!(readings(&[600, -7]).corrected(NOW, None), Some(NOW - 7 * SECOND));
+    assert_eq!(Readings { leader: Some(NOW - 1), ..readings(&[600]) }.corrected(NOW, None), Some(NOW - 1));
+    assert_eq!(Readings { stamp: NOW + 1, ..readings(&[-600, -600, -600]) }.corrected(NOW, None), Some(NOW + 1));
+}
+
+#[test]
+fn the_reported_time_never_decreases() {
+    let machine = Arc::new(ManualClock::at(Timestamp::from_micros(NOW)));
+    let clock = ClusterClock::new(machine.clone());
+    assert_eq!(clock.now(), None);
+    clock.correct(&readings(&[0, 0, 0]), Instant::now());
+    let before = clock.now();
+    machine.set(Timestamp::from_micros(NOW - SECOND));
+    assert_eq!((before, clock.now()), (Some(Timestamp::from_micros(NOW)), before));
+}

@@ -1,0 +1,76 @@
+//! Measures the figures of `docs/reliability.md` for latency and slow disks. These tests take minutes and compare times, so they run only on
+//! request: `cargo test -p kvstore --test it cluster_faults::figures -- --ignored --nocapture`.
+
+#![expect(clippy::print_stdout, reason = "it reports what it measured")]
+
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    time::{Duration, Instant},
+};
+
+use super::rig::{ALL, Rig};
+
+fn terms(rig: &Rig) -> [Option<f64>; 3] {
+    ALL.map(|node| rig.metric(node, "kvstore_cluster_term"))
+}
+
+#[test]
+#[ignore = "it takes five minutes"]
+fn a_round_trip_time_of_150_ms() {
+    let rig = Rig::three();
+    rig.set_round_trip(150);
+    let (before, begun) = (terms(&rig), Instant::now());
+    let client = |node| {
+        let methods = ["PUT", "GET"].into_iter().cycle().take_while(|_| begun.elapsed() < Duration::from_secs(300));
+        methods.map(|method| rig.request(node, method, "first")).collect::<Vec<_>>()
+    };
+    let codes =
+        std::thread::scope(|scope| ALL.map(|node| scope.spawn(move || client(node))).map(|client| client.join().expect("no panic")))
+            .concat();
+    let failed = codes.iter().filter(|code| **code >= 300).count();
+    println!("150 ms: {failed} of {} requests failed; terms {before:?}, then {:?}", codes.len(), terms(&rig));
+    assert_eq!((failed, terms(&rig)), (0, before));
+}
+
+#[test]
+#[ignore = "it takes four minutes"]
+fn syncs_that_vary_between_half_a_second_and_one_and_a_half() {
+    let rig = Rig::three();
+    let (before, begun, random) = (terms(&rig), Instant::now(), RandomState::new());
+    let (mut last_write, mut longest_gap, mut written) = (begun, Duration::ZERO, 0);
+    for attempt in (0..).take_while(|_| begun.elapsed() < Duration::from_secs(240)) {
+        let period = begun.elapsed().as_secs() / 5;
+        ALL.into_iter().for_each(|node| rig.slow_syncs(node, 500 + random.hash_one((node, period)) % 1_001));
+        if rig.request(attempt % 3, "PUT", "k") < 300 {
+            (longest_gap, last_write, written) = (longest_gap.max(last_write.elapsed()), Instant::now(), written + 1);
+        }
+    }
+    let longest_gap = longest_gap.max(last_write.elapsed());
+    println!("varying syncs: {written} writes, longest gap {longest_gap:.1?}; terms {before:?}, then {:?}", terms(&rig));
+    assert!(longest_gap < Duration::from_secs(10));
+}
+
+#[test]
+#[ignore = "it takes about five minutes"]
+fn restarts_of_all_nodes_with_slow_syncs() {
+    for (sync_ms, timeout_ms, limit_seconds, restarts) in [(500, None, 15, 10), (2_000, Some(4_000), 60, 5)] {
+        let mut rig = Rig::three();
+        rig.election_timeout_ms = timeout_ms;
+        let mut restart = |_| {
+            ALL.into_iter().for_each(|node| rig.kill(node));
+            ALL.into_iter().for_each(|node| rig.slow_syncs(node, 0));
+            // Nodes start one after another here, so slow syncs during startup would space their election timers apart.
+            rig.proxies.iter().for_each(|proxy| proxy.refuse());
+            ALL.into_iter().for_each(|node| rig.start(node));
+            ALL.into_iter().for_each(|node| rig.slow_syncs(node, sync_ms));
+            rig.proxies.iter().for_each(|proxy| proxy.heal());
+            let begun = Instant::now();
+            rig.put(0, "k");
+            begun.elapsed()
+        };
+        let mut times: Vec<_> = (0..restarts).map(&mut restart).collect();
+        times.sort_unstable();
+        println!("restarts with syncs of {sync_ms} ms: the first write succeeded after {times:.1?}");
+        assert!(times.iter().all(|time| time.as_secs() < limit_seconds));
+    }
+}

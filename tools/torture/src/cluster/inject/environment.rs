@@ -1,0 +1,68 @@
+//! Conditions in which the cluster must keep working: network latency, slow syncs on all nodes, and one wrong clock.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use kvstore_client::PutOptions;
+use kvstore_testkit::Flow;
+use kvstore_types::{Key, Ttl};
+use tokio::time::Instant;
+
+use super::transient::LATENCY;
+use crate::cluster::deployment::Deployment;
+use crate::cluster::patience::eventually;
+use crate::cluster::plan::Draw;
+use crate::workload::request;
+
+const LEASE: &str = "clock-lease";
+const LEASE_SECONDS: u64 = 300;
+
+pub(super) async fn add_latency(deployment: &mut Deployment, draw: &Draw) -> anyhow::Result<()> {
+    deployment.members().for_each(|node| node.links.set_both(Flow::Latency(LATENCY)));
+    tokio::time::sleep(draw.length).await;
+    deployment.writes_go_on(&deployment.all(), draw.fault, Instant::now()).await?;
+    deployment.until_all_serve().await?;
+    deployment.members().for_each(|node| node.links.heal());
+    Ok(())
+}
+
+/// Each node's syncs take 0.5 to 1.5 s, as on a busy shared volume. The times change before each write.
+pub(super) async fn slow_all_disks(deployment: &mut Deployment, draw: &Draw) -> anyhow::Result<()> {
+    for writer in deployment.all().into_iter().take(3) {
+        for (index, node) in deployment.members().enumerate() {
+            let millis = 500 + (draw.pick >> (3 * index + writer)) % 1_001;
+            node.syncs.delay(Duration::from_millis(millis as u64))?;
+        }
+        deployment.writes_go_on(&[writer], draw.fault, Instant::now()).await?;
+    }
+    deployment.members().for_each(|node| node.syncs.heal());
+    Ok(())
+}
+
+/// One node's clock is wrong while it follows or leads, and again after it has restarted. A lease must survive, and health must name the node.
+pub(super) async fn shift_clock(deployment: &mut Deployment, index: usize, draw: &Draw) -> anyhow::Result<()> {
+    let (key, options) = (Key::new(LEASE)?, PutOptions { ttl: Some(Ttl::from_seconds(LEASE_SECONDS)?), ..PutOptions::default() });
+    let node = deployment.node(index)?;
+    eventually("a lease", async || Ok(node.probe.put(&key, Bytes::from_static(b"held"), &options).await?)).await?;
+    node.clock.shift(draw.clock_error_seconds())?;
+    check_lease(deployment, index).await?;
+    deployment.kill_nodes(&[index]).await?;
+    deployment.start_node(index).await?;
+    check_lease(deployment, index).await?;
+    let node = deployment.node(index)?;
+    node.clock.shift(0)?;
+    eventually("the lease is deleted", async || Ok(request::delete(&node.probe, LEASE).await?)).await.map(drop)
+}
+
+async fn check_lease(deployment: &Deployment, index: usize) -> anyhow::Result<()> {
+    let node = deployment.node(index)?;
+    eventually("health names the wrong clock", async || {
+        let health = node.probe.health().await?.document.to_string();
+        anyhow::ensure!(health.contains("the clock of this machine"), "{health}");
+        Ok(())
+    })
+    .await?;
+    let lease = eventually("a read of the lease", async || request::get(&node.probe, LEASE).await).await?;
+    lease.map(drop).context("one wrong clock expired a lease early")
+}
