@@ -7,8 +7,8 @@ use kvstore_types::{FeedCursor, Timestamp};
 
 use crate::{
     cluster::{
-        Accept, ClusterStore, Membership, Parts, Proposals, QuorumLog, RAFT, RaftLog, Replica, StateMachine, Timing, alone, catch_up,
-        entry_id, is_half_recovered, node_id, own_url, settle_alone,
+        Accept, ClusterStore, Membership, QuorumLog, RAFT, RaftLog, Replica, StateMachine, Timing, alone, catch_up, entry_id,
+        is_half_recovered, node_id, own_url, settle_alone,
     },
     config::EmbeddedConfig,
     data_dir::{
@@ -74,8 +74,7 @@ pub fn open_cluster_with_timeout(
             "ACCEPT_LOSS is for a single node and changes nothing here: a node of a cluster that lost something has to be replaced"
         );
     }
-    let (root, timing) = (config.data_dir.clone(), Timing { election: election_timeout });
-    let (engine, Opened { log, raft_log, proposals, applied, begins }) = open_member(config, MissingLog::Refuse)?;
+    let (engine, Opened { log, raft_log, applied, begins }) = open_member(config, MissingLog::Refuse)?;
     let id = node_id(engine.id())?;
     if is_half_recovered(&engine, id) {
         return Err(OpenError::Incomplete("a `kvstore cluster recover` was not finished here; run it again".into()));
@@ -86,8 +85,7 @@ pub fn open_cluster_with_timeout(
         Some(_) => return Err(log_is_missing(&config.data_dir)),
         None => {}
     }
-    let parts = Parts { id, engine: Arc::new(engine), log, proposals, budget: config.budget.clone(), root, timing };
-    let started = ClusterStore::start(parts, membership, clock, config.reclaim_every);
+    let started = ClusterStore::start(id, (Arc::new(engine), log), config, membership, clock, Timing { election: election_timeout });
     let (store, accept) = started.map_err(|error| error.downcast().unwrap_or_else(|error| OpenError::Other(error.to_string())))?;
     Ok((store, accept))
 }
@@ -108,7 +106,6 @@ enum MissingLog {
 struct Opened {
     log: Arc<QuorumLog>,
     raft_log: RaftLog,
-    proposals: Arc<Proposals>,
     applied: RecordId,
     begins: bool,
 }
@@ -128,7 +125,7 @@ fn open_member(config: &EmbeddedConfig, missing_log: MissingLog) -> Result<(Rock
         {
             return Err(log_is_missing(root));
         }
-        let raft_log = RaftLog::open(&root.join(RAFT), identity, entry_id(applied).as_ref(), config.changes_kept, config.memory);
+        let raft_log = RaftLog::open(&root.join(RAFT), identity, entry_id(applied).as_ref(), config.memory);
         let raft_log = raft_log.map_err(|error| match error.kind() {
             std::io::ErrorKind::InvalidData => {
                 OpenError::Damaged(format!("the cluster's log in {}: {error}. Nothing was changed. {ELSEWHERE}", root.join(RAFT).display()))
@@ -137,9 +134,8 @@ fn open_member(config: &EmbeddedConfig, missing_log: MissingLog) -> Result<(Rock
         })?;
         let end = FeedCursor { record: applied.number, run: applied.run, ..FeedCursor::default() };
         let feed = Arc::new(ChangeFeed::new(Arc::new(raft_log.clone()), end, config.budget.part(config.budget.limit() / 2)));
-        let proposals = Arc::new(Proposals::default());
-        let log = Arc::new(QuorumLog::new(feed, raft_log.clone(), Arc::clone(&proposals)));
-        opened = Some(Opened { log: Arc::clone(&log), raft_log, proposals, applied, begins });
+        let log = Arc::new(QuorumLog::new(feed, raft_log.clone(), Arc::default()));
+        opened = Some(Opened { log: Arc::clone(&log), raft_log, applied, begins });
         Ok(log)
     })?;
     Ok((engine, opened.ok_or_else(|| OpenError::Other("its log was not opened".into()))?))
@@ -168,12 +164,12 @@ pub fn begin_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenError
 pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(), OpenError> {
     must_exist(config)?;
     let missing_log = if mutant::is("recover-cannot-be-repeated") { MissingLog::Refuse } else { MissingLog::UseTables };
-    let (engine, Opened { log, raft_log, proposals, .. }) = open_member(config, missing_log)?;
+    let (engine, Opened { log, raft_log, .. }) = open_member(config, missing_log)?;
     let before = node_id(engine.id())?;
     let other = |error: EngineError| OpenError::Other(error.to_string());
     let (engine, id) = (Arc::new(engine), data_dir::new_id().map_err(|error| OpenError::Other(error.to_string()))?);
     let replica: Arc<dyn Replica> = Arc::clone(&engine) as _;
-    let state = StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), proposals).map_err(other)?;
+    let state = StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), Arc::clone(&log.proposals)).map_err(other)?;
     catch_up(&*replica, &raft_log, &state, u64::MAX)?;
     let url = url.map(str::to_owned).or_else(|| own_url(&state, before));
     let url = url.ok_or_else(|| OpenError::Other("it was never a part of a cluster".into()))?;

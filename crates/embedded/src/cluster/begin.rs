@@ -20,6 +20,10 @@ pub(crate) fn node_id(identity: &str) -> Result<u64, OpenError> {
     id.ok_or_else(|| OpenError::Other("its identity is no number".into()))
 }
 
+fn other(error: impl std::fmt::Display) -> OpenError {
+    OpenError::Other(error.to_string())
+}
+
 /// What an engine keeps of a cluster, by names.
 pub(crate) type ClusterMeta = Vec<(String, Vec<u8>)>;
 
@@ -27,7 +31,7 @@ pub(crate) type ClusterMeta = Vec<(String, Vec<u8>)>;
 pub(crate) fn alone(identity: &str, url: &str) -> Result<ClusterMeta, OpenError> {
     let id = node_id(identity)?;
     let membership = Membership::new(vec![[id].into()], std::collections::BTreeMap::from([(id, BasicNode::new(url))]));
-    let membership = membership.map_err(|error| OpenError::Other(error.to_string()))?;
+    let membership = membership.map_err(other)?;
     let membership = encode_stored_membership(&StoredMembership::new(None, membership));
     let number = cluster_number(std::iter::once(id)).to_be_bytes().to_vec();
     Ok(vec![(MEMBERSHIP_NAME.to_owned(), membership), (CLUSTER_NAME.to_owned(), number)])
@@ -45,12 +49,11 @@ const HOLE_IN_THE_ONLY_NODE: &str = "By its tables this is the only node of its 
 /// # Errors
 /// [`OpenError::Incomplete`] where the tables end before the log begins.
 pub(crate) fn catch_up(replica: &dyn Replica, log: &RaftLog, state: &StateMachine, end: u64) -> Result<(), OpenError> {
-    let other = |error: String| OpenError::Other(error);
     loop {
         // Also where nothing is known to be committed: the read finds a hole.
         let mut piece = log.read_piece(replica.applied().number..u64::MAX).map_err(|error| {
             if !is_purged(&error) {
-                return other(error.to_string());
+                return other(error);
             }
             let advice = if state.membership().voter_ids().count() == 1 { HOLE_IN_THE_ONLY_NODE } else { HOLE_IN_A_MEMBER };
             OpenError::Incomplete(format!("this node's tables are older than its log, so a part of the data is missing: {error}. {advice}"))
@@ -59,7 +62,7 @@ pub(crate) fn catch_up(replica: &dyn Replica, log: &RaftLog, state: &StateMachin
         if piece.is_empty() || state.misplaced().is_some() {
             return Ok(());
         }
-        state.apply_all(&piece).map_err(|error| other(error.to_string()))?;
+        state.apply_all(&piece).map_err(other)?;
     }
 }
 
@@ -78,7 +81,6 @@ pub(crate) fn is_half_recovered(replica: &dyn Replica, id: u64) -> bool {
 
 /// Gives such a node a cluster of its own, and sets the log aside once the tables need it no more. After a failure it can be done again.
 pub(crate) fn settle_alone(replica: &dyn Replica, meta: ClusterMeta, root: &Path) -> Result<(), OpenError> {
-    let other = |error: String| OpenError::Other(error);
     let RecordId { number, run } = replica.applied();
     let mut record = replica.unchanged();
     record.meta.extend(meta);
@@ -86,14 +88,14 @@ pub(crate) fn settle_alone(replica: &dyn Replica, meta: ClusterMeta, root: &Path
     if !mutant::is("recovers-without-a-skip") {
         record.position.revision.0 = record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
     }
-    replica.apply_next(RecordId { number: number + 1, run }, &record).map_err(|error| other(error.to_string()))?;
-    replica.flush().map_err(|error| other(error.to_string()))?;
+    replica.apply_next(RecordId { number: number + 1, run }, &record).map_err(other)?;
+    replica.flush().map_err(other)?;
     // A flush takes a full disk for success.
-    if replica.persisted().map_err(|error| other(error.to_string()))?.number <= number {
+    if replica.persisted().map_err(other)?.number <= number {
         return Err(OpenError::Full("the tables could not be written; make room, and run `kvstore cluster recover` again".into()));
     }
     let aside = root.join("damaged");
-    fs::create_dir_all(&aside).map_err(|error| other(error.to_string()))?;
-    let name = format!("raft-{:016x}", getrandom::u64().map_err(|error| other(error.to_string()))?);
-    fs::rename(root.join("raft"), aside.join(name)).map_err(|error| other(error.to_string()))
+    fs::create_dir_all(&aside).map_err(other)?;
+    let name = format!("raft-{:016x}", getrandom::u64().map_err(other)?);
+    fs::rename(root.join("raft"), aside.join(name)).map_err(other)
 }

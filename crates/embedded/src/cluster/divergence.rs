@@ -122,8 +122,6 @@ impl<E: Replica> Member<E> {
     /// Records the log ends that members report, and this node's own.
     pub(super) fn note_log_ends<'a>(&self, members: impl Iterator<Item = &'a Introduction>) {
         members.map(|node| (node.id, node.durable)).chain([(self.id, self.durable())]).for_each(|(id, end)| self.log_ends.raise(id, end));
-        // The membership is empty for a moment after each start.
-        self.log_ends.retain(|id| self.knows(id) || self.voters().is_empty());
     }
 
     /// The last entry of this node that it knows to be committed.

@@ -35,17 +35,12 @@ pub(crate) struct Need {
 
 #[derive(Default)]
 pub(crate) struct Followers {
-    nodes: Mutex<Nodes>,
+    /// By id: how it is brought up to date, the first entry that it lacks, and since when.
+    progress: Mutex<BTreeMap<u64, (Transfer, u64, Instant)>>,
+    /// The first entries after the copies that are under way.
+    copies: Mutex<Vec<Weak<u64>>>,
     /// The index before which no entry is sent any more.
     kept_from: watch::Sender<u64>,
-}
-
-#[derive(Default)]
-struct Nodes {
-    /// By id: how it is brought up to date, the first entry that it lacks, and since when.
-    progress: BTreeMap<u64, (Transfer, u64, Instant)>,
-    /// The first entries after the copies that are under way.
-    copies: Vec<Weak<u64>>,
 }
 
 /// A copy that is under way. The entries after it are needed until this is dropped.
@@ -54,35 +49,30 @@ pub(crate) struct CopyUnderWay(Arc<u64>);
 impl Followers {
     /// Notes that a node has accepted an append request.
     pub(crate) fn accepted(&self, id: u64, request: &AppendEntriesRequest<Types>) {
-        let (Some(last), mut nodes) = (request.entries.last(), self.nodes.lock()) else { return };
+        let (Some(last), mut progress) = (request.entries.last(), self.progress.lock()) else { return };
         let is_behind = Some(last.log_id) < request.leader_commit;
-        let transfer = nodes.progress.get(&id).filter(|_| is_behind).map_or(Transfer::Entries, |(transfer, ..)| *transfer);
-        nodes.progress.insert(id, (transfer, last.log_id.index + 1, Instant::now()));
+        let transfer = progress.get(&id).filter(|_| is_behind).map_or(Transfer::Entries, |(transfer, ..)| *transfer);
+        progress.insert(id, (transfer, last.log_id.index + 1, Instant::now()));
     }
 
     /// Notes that a node is sent a copy that ends with this entry, or a later one.
     pub(crate) fn begin_copy(&self, last: Option<LogId>) -> CopyUnderWay {
-        let (from, mut nodes) = (Arc::new(last.next_index()), self.nodes.lock());
-        nodes.copies.retain(|copy| copy.strong_count() > 0);
-        nodes.copies.push(Arc::downgrade(&from));
+        let (from, mut copies) = (Arc::new(last.next_index()), self.copies.lock());
+        copies.retain(|copy| copy.strong_count() > 0);
+        copies.push(Arc::downgrade(&from));
         CopyUnderWay(from)
     }
 
     /// Notes that a node has installed its copy.
     pub(crate) fn end_copy(&self, id: u64, copy: CopyUnderWay) {
-        self.nodes.lock().progress.insert(id, (Transfer::Copy, *copy.0, Instant::now()));
+        self.progress.lock().insert(id, (Transfer::Copy, *copy.0, Instant::now()));
     }
 
     pub(crate) fn needs(&self) -> Vec<Need> {
-        let nodes = self.nodes.lock();
-        let copies =
-            nodes.copies.iter().filter_map(Weak::upgrade).map(|from| Need { transfer: Transfer::Copy, from: *from, idle: Duration::ZERO });
-        nodes
-            .progress
-            .values()
-            .map(|(transfer, from, since)| Need { transfer: *transfer, from: *from, idle: since.elapsed() })
-            .chain(copies)
-            .collect()
+        let (copies, progress) = (self.copies.lock(), self.progress.lock());
+        let copies = copies.iter().filter_map(Weak::upgrade).map(|from| (Transfer::Copy, *from, Instant::now()));
+        let all = progress.values().copied().chain(copies);
+        all.map(|(transfer, from, since)| Need { transfer, from, idle: since.elapsed() }).collect()
     }
 
     /// Ends the transfers that need entries before this index.

@@ -45,11 +45,8 @@ impl<E: Replica> Member<E> {
                 return;
             }
             if self.own_writer().is_some() {
-                match self.meet().await {
-                    Ok(all) => match self.take_in(all).await {
-                        Ok(()) => tracing::info!(nodes = ?self.nodes, "the other nodes are a part of the cluster"),
-                        Err(error) => tracing::warn!(%error, "the other nodes could not be taken in; it is tried again"),
-                    },
+                match self.take_in().await {
+                    Ok(()) => tracing::info!(nodes = ?self.nodes, "the other nodes are a part of the cluster"),
                     Err(reason) if reason != told => {
                         tracing::info!(reason, "this node serves alone, and waits for the others to take them in");
                         told = reason;
@@ -61,7 +58,8 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    async fn take_in(&self, mut all: BTreeMap<u64, BasicNode>) -> Result<(), String> {
+    async fn take_in(&self) -> Result<(), String> {
+        let mut all = self.meet().await?;
         all.remove(&self.id);
         // One copy at a time; and the first node must still keep up once the last has its data.
         for (id, node) in all.iter().chain(&all) {

@@ -27,7 +27,7 @@ impl<E: Replica> Member<E> {
             let next = self.best_successor(healthier.filter(|node| self.timing.supports_sync(node.sync_delay)));
             let next = next.filter(|(_, lag)| *lag <= LAG_MAX && self.leads());
             if let (true, Some((id, _))) = (std::mem::replace(&mut was_needed, next.is_some()), next) {
-                let (to, problem) = (format!("{id:016x}"), self.condition().problem);
+                let (to, (_, problem)) = (format!("{id:016x}"), self.condition());
                 tracing::warn!(to, problem, "transferring leadership to a healthier node");
                 self.transfer(id).await;
                 was_needed = false;

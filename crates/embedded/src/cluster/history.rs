@@ -61,6 +61,7 @@ impl HistoryReader for Entries<'_> {
         let Some(predecessor_run) = self.term_before(index)? else { return Ok(None) };
         let Some(entry) = self.entry(index)? else { return Ok(None) };
         let proposal = if let EntryPayload::Normal(proposal) = &entry.payload { Some(proposal) } else { None };
+        let no_changes = || encoded(|heads| CommitRecord::default().encode_heads(heads));
         let values = proposal.into_iter().flat_map(|proposal| proposal.record.values());
         let mut record = Record {
             id: record_id(&entry.log_id),
@@ -76,8 +77,4 @@ impl HistoryReader for Entries<'_> {
         }
         Ok(Some((record, LogOffset::default())))
     }
-}
-
-fn no_changes() -> Bytes {
-    encoded(|heads| CommitRecord::default().encode_heads(heads))
 }

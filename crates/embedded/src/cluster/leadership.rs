@@ -6,7 +6,6 @@
 use std::{sync::Arc, time::Duration};
 
 use openraft::{ServerState, async_runtime::WatchReceiver as _};
-use tokio::task::JoinHandle;
 
 use super::{leader::Leader, member::Member, replica::Replica, timing::RETRY_PAUSE};
 use crate::{mutant, store_time::StoreTime, writer::Writer};
@@ -24,16 +23,13 @@ impl<E: Replica> Member<E> {
                 Some(id) => now.membership_config.get_node(&id).map(|node| Leader::There { id, url: node.addr.clone(), term }),
                 None => None,
             };
-            let leader = leader.unwrap_or_default();
-            self.leader.send_if_modified(|known| {
-                let is_new = *known != leader;
-                if is_new {
-                    tracing::info!(%leader, "the cluster's leader");
-                    metrics::counter!("kvstore_cluster_leader_changes_total").increment((leader != Leader::None).into());
-                    *known = leader;
-                }
-                is_new
-            });
+            let leader = leader.unwrap_or(Leader::None);
+            if *self.leader.borrow() != leader {
+                let node = now.current_leader.filter(|_| leader != Leader::None).and_then(|id| now.membership_config.get_node(&id));
+                tracing::info!(leader = node.map_or("none", |node| &node.addr), term, "the cluster's leader");
+                metrics::counter!("kvstore_cluster_leader_changes_total").increment((leader != Leader::None).into());
+                self.leader.send_replace(leader);
+            }
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return },
                 _ = voted.changed() => {}
@@ -44,7 +40,6 @@ impl<E: Replica> Member<E> {
     /// Orders the cluster's writes for as long as this node leads, each time that it does.
     pub(super) async fn lead(self: Arc<Self>, reclaim_every: Option<Duration>) {
         let mut leader = self.leader.subscribe();
-        let mut ending: Option<JoinHandle<()>> = None;
         loop {
             let term = tokio::select! {
                 biased;
@@ -58,28 +53,18 @@ impl<E: Replica> Member<E> {
                 self.poll_round().await;
             }
             let is_caught_up = async { self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term) };
-            if self.impediment().is_some() || self.clock.now().is_none() || !(mutant::is("leads-before-it-caught-up") || is_caught_up.await)
-            {
+            let may_lead = self.impediment().is_none() && self.clock.now().is_some();
+            if !may_lead || !(mutant::is("leads-before-it-caught-up") || is_caught_up.await) {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
-            }
-            // What the one before was waiting for is decided by now.
-            if let Some(ending) = ending.take() {
-                let _ = ending.await;
             }
             self.log.lead(term);
             self.correct_clock();
             let (engine, time) = (Arc::clone(&self.engine), StoreTime::new(Arc::clone(&self.clock.machine), self.engine.position().stamp));
             let started = tokio::task::spawn_blocking(move || Writer::start(&engine, time, None, reclaim_every)).await;
-            let writer = match started {
-                Ok(Ok(writer)) => Arc::new(writer),
-                Ok(Err(error)) => {
-                    tracing::warn!(%error, term, "this node leads the cluster, and can't order writes yet");
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                    continue;
-                }
-                Err(_) => return,
-            };
+            // A leader without a writer would block the cluster, so the node exits and another one takes over.
+            let Ok(Ok(writer)) = started else { return self.state.fail("the threads of its writer could not be started".into()) };
+            let writer = Arc::new(writer);
             self.writer.send_replace(Some(Arc::clone(&writer)));
             tokio::select! {
                 _ = leader.wait_for(|leader| *leader != Leader::Here(term)) => {}
@@ -88,12 +73,13 @@ impl<E: Replica> Member<E> {
                 () = self.stopping.cancelled() => {}
             }
             self.writer.send_replace(None);
-            // Those who use it still hold it; the last of them ends its threads, off the async workers.
-            ending = Some(tokio::spawn(end(writer)));
+            // This waits for the outcome of its last proposal, so the next writer never overlaps with it.
+            end(writer).await;
         }
     }
 }
 
+/// Waits until no request uses the writer, and then joins its threads off the async workers.
 async fn end<E: Replica>(mut writer: Arc<Writer<E>>) {
     writer.committer.close();
     loop {

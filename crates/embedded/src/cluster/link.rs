@@ -100,8 +100,8 @@ pub(crate) struct Link {
 
 struct LinkState {
     frames: mpsc::Sender<Frame>,
-    /// Calls that await their answers; `None` once the link has ended.
-    pending: Mutex<Option<HashMap<u64, oneshot::Sender<Frame>>>>,
+    /// Calls that await their answers.
+    pending: Mutex<HashMap<u64, oneshot::Sender<Frame>>>,
     next_call: AtomicU64,
     /// The top bit of this end's calls.
     direction: u64,
@@ -119,13 +119,13 @@ impl Link {
             let _ = frames.try_send(Frame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() });
         }
         let direction = if purpose.is_some() { 0 } else { REVERSE };
-        let (pending, next_call) = (Mutex::new(Some(HashMap::new())), AtomicU64::new(direction + 1));
+        let (pending, next_call) = (Mutex::default(), AtomicU64::new(direction + 1));
         let state = Arc::new(LinkState { frames, pending, next_call, direction, offer: OnceLock::new(), ended: CancellationToken::new() });
-        let (mut task, ending) = (JoinSet::new(), Ending(Arc::clone(&state)));
+        let (mut task, shared, guard) = (JoinSet::new(), Arc::clone(&state), state.ended.clone().drop_guard());
         task.spawn(async move {
-            let ending = ending;
+            let _ends_the_link = guard;
             tokio::select! {
-                _ = ending.0.receive(reader, &endpoint) => {}
+                _ = shared.receive(reader, &endpoint) => {}
                 _ = send(writer, queue) => {}
                 () = endpoint.hang_up.cancelled() => {}
             }
@@ -134,7 +134,7 @@ impl Link {
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        self.state.pending.lock().is_none()
+        self.state.ended.is_cancelled()
     }
 
     pub(crate) async fn ended(&self) {
@@ -148,24 +148,18 @@ impl Link {
 
     /// Calls the other node.
     pub(crate) async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, CallError> {
-        let ended = || CallError::NotSent("the connection has ended".into());
-        // Nothing is awaited between registering and queueing the call, so its response or the end of the link always removes it again.
-        let permit = self.state.frames.reserve().await.map_err(|_| ended())?;
+        // Nothing is awaited between registering and queueing the call, so a caller that gives up leaves no entry without a request.
+        let permit = self.state.frames.reserve().await.map_err(|_| CallError::NotSent("the connection has ended".into()))?;
         let (call, (sender, answer)) = (self.state.next_call.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-        self.state.pending.lock().as_mut().ok_or_else(ended)?.insert(call, sender);
+        self.state.pending.lock().insert(call, sender);
         permit.send(Frame { call, kind, body });
-        let Frame { kind, body, .. } = answer.await.map_err(|_| CallError::Lost)?;
+        let answer = tokio::select! {
+            biased;
+            answer = answer => answer.ok(),
+            () = self.ended() => None,
+        };
+        let Frame { kind, body, .. } = answer.ok_or(CallError::Lost)?;
         if kind == FAILED { Err(CallError::Rejected(String::from_utf8_lossy(&body).into_owned())) } else { Ok(body) }
-    }
-}
-
-/// Fails all pending calls when the link's task ends, also with its runtime.
-struct Ending(Arc<LinkState>);
-
-impl Drop for Ending {
-    fn drop(&mut self) {
-        drop(self.0.pending.lock().take());
-        self.0.ended.cancel();
     }
 }
 
@@ -187,12 +181,7 @@ impl LinkState {
             } else if call & REVERSE == self.direction {
                 let body = take(&mut reader, &mut buffer, length).await?;
                 // The caller may have given up.
-                let _ = self
-                    .pending
-                    .lock()
-                    .as_mut()
-                    .and_then(|pending| pending.remove(&call))
-                    .map(|caller| caller.send(Frame { call, kind, body }));
+                let _ = self.pending.lock().remove(&call).map(|caller| caller.send(Frame { call, kind, body }));
             } else {
                 let handler = endpoint.handler.get().and_then(Weak::upgrade);
                 let room = if let Some(handler) = &handler { handler.room_for(kind, length as u64).await } else { None };

@@ -113,7 +113,7 @@ impl<E: Replica> Member<E> {
         let refused_bytes = if log.is_full() || self.engine.refusal().is_some() { reserve::RUNNING_BYTES } else { 0 };
         Holders {
             persisted,
-            kept: log.changes_kept(),
+            kept: self.changes_kept,
             nodes: log.followers().needs(),
             archive: self.engine.held_for_archive(),
             data_bytes: used_bytes.saturating_sub(log_bytes),

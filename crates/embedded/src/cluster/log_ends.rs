@@ -13,8 +13,6 @@ use parking_lot::Mutex;
 
 use super::raft_types::{LogId, log_id};
 
-const FILE: &str = "LOG_ENDS";
-
 pub(crate) struct LogEnds {
     ends: Mutex<BTreeMap<u64, LogId>>,
     /// The text of the file. Held while it is written.
@@ -24,7 +22,7 @@ pub(crate) struct LogEnds {
 
 impl LogEnds {
     pub(super) fn open(root: &Path) -> Self {
-        let file = root.join(FILE);
+        let file = root.join("LOG_ENDS");
         let text = fs::read_to_string(&file).unwrap_or_default();
         let parse = |line: &str| {
             let [id, term, index] = line.strip_suffix('\n')?.split(' ').collect::<Vec<_>>().try_into().ok()?;
@@ -41,11 +39,6 @@ impl LogEnds {
         if let Some(end) = end {
             self.ends.lock().entry(id).and_modify(|known| *known = end.max(*known)).or_insert(end);
         }
-    }
-
-    /// Forgets the log ends of former members.
-    pub(super) fn retain(&self, is_member: impl Fn(u64) -> bool) {
-        self.ends.lock().retain(|id, _| is_member(*id));
     }
 
     /// Writes the file where something has changed. Blocks. After a failure the next call tries again.

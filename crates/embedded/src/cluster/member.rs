@@ -33,7 +33,7 @@ use super::{
     state_machine::{Raft, StateMachine},
     timing::{RETRY_PAUSE, Timing},
 };
-use crate::{mutant, reads::Reads, writer::Writer};
+use crate::{config::ChangesKept, mutant, reads::Reads, writer::Writer};
 
 /// How long the answer to a write waits until this node has applied it too.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
@@ -56,6 +56,7 @@ pub(crate) struct Member<E: Replica> {
     pub(super) log_ends: Arc<LogEnds>,
     pub(super) read_rounds: ReadRounds,
     pub(super) timing: Timing,
+    pub(super) changes_kept: ChangesKept,
     pub(super) clock: ClusterClock,
     /// What keeps the first formation of the cluster.
     pub(super) awaited: Mutex<Option<String>>,

@@ -37,11 +37,7 @@ pub(crate) const HOLDS_ENTRY: u8 = 22;
 pub(crate) const LEAD: u8 = 21;
 pub(crate) const TIMED_WRITE: u8 = 23;
 
-/// Takes the recipient's known log end (`log_ends.rs`) from the end of a vote or append request. Version 2 does not send it.
-fn take_known_end(rest: &mut &[u8]) -> Result<Option<LogId>, DecodeError> {
-    if rest.is_empty() { Ok(None) } else { take_log_id(rest) }
-}
-
+/// `known_end` is the recipient's log end as the sender knows it (`log_ends.rs`). It comes last, because version 2 does not send it.
 pub(crate) fn encode_append(request: &AppendEntriesRequest<Types>, known_end: Option<LogId>) -> Bytes {
     let mut heads = Vec::with_capacity(256);
     put_vote(&mut heads, Some(&request.vote));
@@ -66,7 +62,10 @@ pub(crate) fn decode_append(body: &Bytes) -> Result<(AppendEntriesRequest<Types>
     let first = prev_log_id.map_or(0, |id| id.index + 1);
     let count = heads.take_varint()?;
     let entries = (first..first.saturating_add(count)).map(|index| EncodedEntry::take(heads, index)?.decode(&mut values));
-    Ok((AppendEntriesRequest { vote, prev_log_id, entries: entries.collect::<Result<_, _>>()?, leader_commit }, take_known_end(heads)?))
+    Ok((
+        AppendEntriesRequest { vote, prev_log_id, entries: entries.collect::<Result<_, _>>()?, leader_commit },
+        take_log_id(heads).ok().flatten(),
+    ))
 }
 
 pub(crate) fn encode_appended(answer: &AppendEntriesResponse<Types>) -> Bytes {
@@ -105,7 +104,7 @@ pub(crate) fn encode_vote(request: &VoteRequest<Types>, known_end: Option<LogId>
 
 pub(crate) fn decode_vote(mut body: &[u8]) -> Result<(VoteRequest<Types>, Option<LogId>), DecodeError> {
     let (vote, last_log_id) = (take_cast_vote(&mut body)?, take_log_id(&mut body)?);
-    Ok((VoteRequest { vote, last_log_id, leadership_transfer: body.take_u8()? != 0 }, take_known_end(&mut body)?))
+    Ok((VoteRequest { vote, last_log_id, leadership_transfer: body.take_u8()? != 0 }, take_log_id(&mut body).ok().flatten()))
 }
 
 pub(crate) fn encode_voted(answer: &VoteResponse<Types>) -> Bytes {

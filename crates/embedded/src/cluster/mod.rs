@@ -49,13 +49,12 @@ mod timing;
 
 pub(crate) use self::{
     begin::{alone, catch_up, is_half_recovered, node_id, own_url, settle_alone},
-    proposals::Proposals,
     quorum_log::QuorumLog,
     raft_log::{RaftLog, check as check_log},
     raft_types::entry_id,
     replica::{CopyOrigin, Replica},
     state_machine::StateMachine,
-    store::{ClusterStore, Parts},
+    store::ClusterStore,
     timing::Timing,
 };
 /// The folder of a cluster's log in a data directory.

@@ -32,13 +32,6 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    pub(super) async fn watch_links(self: Arc<Self>) {
-        loop {
-            self.keep_links().await;
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
     pub(super) async fn upkeep(self: Arc<Self>) {
         loop {
             let member = Arc::clone(&self);

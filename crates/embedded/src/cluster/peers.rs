@@ -4,7 +4,7 @@
 use std::{
     collections::HashMap,
     io,
-    sync::{Arc, Weak},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -47,7 +47,7 @@ struct Peer {
     /// Why it can't be dialled at its address in the membership.
     dial_error: Option<String>,
     /// The links that it dialled.
-    accepted: Vec<Weak<Link>>,
+    accepted: Vec<Arc<Link>>,
 }
 
 pub(crate) struct Peers {
@@ -119,13 +119,14 @@ impl Peers {
     }
 
     /// Serves a connection that another node dialled, until it ends.
-    pub(super) async fn accept(&self, mut stream: BoxStream) {
+    pub(super) async fn accept(self: Arc<Self>, mut stream: BoxStream) {
         let greeted = timeout(self.connect_timeout * 2, handshake::answer(&mut stream, self.id, &self.secrets)).await;
         match greeted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(id) => {
                 let link = Arc::new(Link::start(stream, id, None, Arc::clone(&self.endpoint)));
-                self.register(&link);
+                self.known.lock().entry(id).or_default().accepted.push(Arc::clone(&link));
                 link.ended().await;
+                self.known.lock().entry(id).or_default().accepted.retain(|link| !link.has_ended());
             }
             // The caller gave up, and logs why.
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {}
@@ -136,13 +137,6 @@ impl Peers {
             }
             Err(_) => {}
         }
-    }
-
-    fn register(&self, link: &Arc<Link>) {
-        let mut known = self.known.lock();
-        let accepted = &mut known.entry(link.peer).or_default().accepted;
-        accepted.retain(|link| link.strong_count() > 0);
-        accepted.push(Arc::downgrade(link));
     }
 
     /// Prefers a connection that this node dials, because any process with a copy of a member's directory can connect under its id. If the
@@ -162,8 +156,8 @@ impl Peers {
 
     fn accepted(&self, id: u64, purpose: Purpose) -> Option<Arc<Link>> {
         let known = self.known.lock();
-        let mut links = known.get(&id)?.accepted.iter().rev().filter_map(Weak::upgrade);
-        links.find(|link| link.offered_for() == Some(purpose as u8) && !link.has_ended() && !mutant::is("ignores-new-addresses"))
+        let mut links = known.get(&id)?.accepted.iter().rev();
+        links.find(|link| link.offered_for() == Some(purpose as u8) && !link.has_ended() && !mutant::is("ignores-new-addresses")).cloned()
     }
 
     fn address(&self, id: u64, url: &str) -> String {

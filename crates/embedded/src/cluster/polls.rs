@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Instant};
 use futures_util::future::join_all;
 use kvstore_storage::{Shortage, StoreState};
 use kvstore_types::Timestamp;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{
     clock::{Readings, micros},
@@ -14,7 +14,7 @@ use super::{
     introduction::Eligibility,
     member::Member,
     replica::Replica,
-    timing::POLL_TIMEOUT,
+    timing::{POLL_INTERVAL, POLL_TIMEOUT},
 };
 
 impl<E: Replica> Member<E> {
@@ -103,13 +103,16 @@ impl<E: Replica> Member<E> {
     }
 
     /// Checks that each member can be dialled, and opens links to those that can't dial this node.
-    pub(super) async fn keep_links(&self) {
-        join_all(self.others().into_iter().map(async |(id, url)| {
-            self.peers.locate(id, &url, &self.nodes).await;
-            if self.contacts.last(id).is_some_and(|last| last.node.peer(self.id).is_some_and(|own| own.dial_error.is_some())) {
-                self.peers.offer_links(id, &url).await;
-            }
-        }))
-        .await;
+    pub(super) async fn keep_links(self: Arc<Self>) {
+        loop {
+            join_all(self.others().into_iter().map(async |(id, url)| {
+                self.peers.locate(id, &url, &self.nodes).await;
+                if self.contacts.last(id).is_some_and(|last| last.node.peer(self.id).is_some_and(|own| own.dial_error.is_some())) {
+                    self.peers.offer_links(id, &url).await;
+                }
+            }))
+            .await;
+            sleep(POLL_INTERVAL).await;
+        }
     }
 }

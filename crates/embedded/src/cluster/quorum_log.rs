@@ -34,7 +34,7 @@ use crate::{
 pub(crate) struct QuorumLog {
     pub(crate) feed: Arc<ChangeFeed>,
     pub(crate) raft_log: RaftLog,
-    proposals: Arc<Proposals>,
+    pub(crate) proposals: Arc<Proposals>,
     raft: OnceLock<(Raft, Handle)>,
     /// The term in which this node leads, if it does.
     term: AtomicU64,

@@ -31,24 +31,17 @@ use std::{
 };
 
 use kvstore_storage::MemoryPlan;
-use openraft::impls::leader_id_std::LeaderId;
+use openraft::{LogIdOptionExt as _, impls::leader_id_std::LeaderId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 pub(crate) use self::{backlog::Backlog, contents::LogFile, storage::is_purged};
-use self::{
-    contents::Contents,
-    files::Files,
-    log_state::LogState,
-    step::{Step, after},
-    writer::LogWriter,
-};
+use self::{contents::Contents, files::Files, log_state::LogState, step::Step, writer::LogWriter};
 use super::{
     followers::Followers,
     raft_types::{LogId, Vote},
 };
 use crate::{
-    config::ChangesKept,
     log::wal::{
         LogFigures, LogReader, Recovery, WriteAheadLog,
         mark::{AppliedPosition, HighWaterMark, Marked},
@@ -68,7 +61,6 @@ struct OpenLog {
     state: Arc<LogState>,
     files: Files,
     figures: Arc<LogFigures>,
-    changes_kept: ChangesKept,
     followers: Followers,
 }
 
@@ -107,8 +99,8 @@ pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::
     examine(dir, identity)?;
     let contents = Contents::read(&Files::new(LogReader::new(dir, identity)), None, 0)?;
     let (first, end) = contents.range();
-    if first > after(applied) {
-        let reason = format!("it begins with entry {first}, and the data end before entry {}", after(applied));
+    if first > applied.copied().next_index() {
+        let reason = format!("it begins with entry {first}, and the data end before entry {}", applied.copied().next_index());
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     Ok(end - first)
@@ -119,13 +111,7 @@ impl RaftLog {
     ///
     /// # Errors
     /// It is damaged, or can't be read.
-    pub(crate) fn open(
-        dir: &Path,
-        identity: &str,
-        applied: Option<&LogId>,
-        changes_kept: ChangesKept,
-        memory: MemoryPlan,
-    ) -> io::Result<Self> {
+    pub(crate) fn open(dir: &Path, identity: &str, applied: Option<&LogId>, memory: MemoryPlan) -> io::Result<Self> {
         let (recovery, reached) = examine(dir, identity)?;
         recovery.cut(&dir.join("damaged"))?;
         let wal = WriteAheadLog::begin(dir, identity, &recovery)?;
@@ -139,7 +125,7 @@ impl RaftLog {
         let (state, figures) = (Arc::new(LogState { contents: Mutex::new(contents), ..LogState::default() }), wal.figures());
         let writer = LogWriter::new(Arc::clone(&state), wal, mark);
         std::thread::Builder::new().name("raft-log".into()).spawn(move || writer.run())?;
-        Ok(Self(Arc::new(OpenLog { state, files, figures, changes_kept, followers: Followers::default() })))
+        Ok(Self(Arc::new(OpenLog { state, files, figures, followers: Followers::default() })))
     }
 
     fn contents(&self) -> MutexGuard<'_, Contents> {
@@ -164,7 +150,7 @@ impl RaftLog {
     /// The index after the last entry that was known to be committed.
     pub(crate) fn committed_end(&self) -> u64 {
         let contents = self.contents();
-        after(contents.committed.min(contents.last).as_ref())
+        contents.committed.min(contents.last).next_index()
     }
 
     /// Its figures, without a wait for an append.
@@ -214,11 +200,6 @@ impl RaftLog {
     /// Whether a closed file has entries from this index on.
     pub(crate) fn has_closed_file_from(&self, index: u64) -> bool {
         self.contents().files().any(|file| file.end > index)
-    }
-
-    /// What is to be kept for listeners.
-    pub(crate) fn changes_kept(&self) -> ChangesKept {
-        self.0.changes_kept
     }
 
     /// The nodes that it is sent to.

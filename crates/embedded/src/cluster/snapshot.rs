@@ -101,13 +101,8 @@ impl Snapshots {
         }
         let snapshots = self.clone();
         let copy = Arc::new(tokio::task::spawn_blocking(move || snapshots.copy()).await.map_err(io::Error::other)??);
-        let entries = self.replica.applied().number;
-        tracing::info!(
-            node = to.url,
-            entries,
-            bytes,
-            "another node gets a copy of the contents: the log does not reach back to where it is"
-        );
+        let (node, entries) = (to.url, self.replica.applied().number);
+        tracing::info!(node, entries, bytes, "another node gets a copy of the contents: the log does not reach back to where it is");
         tokio::try_join!(copy.verify(&self.replica, CopyOrigin::ThisNode), to.send_files(&copy))?;
         let meta = tokio::task::block_in_place(|| self.meta_of(&copy))?;
         let mut end = Vec::new();

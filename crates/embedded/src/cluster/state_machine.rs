@@ -64,9 +64,7 @@ impl StateMachine {
         let mut indexes = &skipped[..];
         std::iter::from_fn(|| indexes.take_varint().ok()).last().into_iter().for_each(|index| feed.forget_until(index + 1));
         let shared = Shared {
-            membership: Mutex::new(
-                replica.meta(MEMBERSHIP_NAME)?.map(|bytes| decode_stored_membership(&bytes)).transpose()?.unwrap_or_default(),
-            ),
+            membership: Default::default(),
             snapshots: Snapshots::new(Arc::clone(&replica)),
             replica,
             feed,
@@ -136,6 +134,8 @@ impl Shared {
         if let Some(number) = self.replica.meta(CLUSTER_NAME)? {
             self.feed.belongs_to(decode_cluster_number(&number)?);
         }
+        let membership = self.replica.meta(MEMBERSHIP_NAME)?.map(|bytes| decode_stored_membership(&bytes)).transpose()?;
+        *self.membership.lock() = membership.unwrap_or_default();
         *self.next_expiry.lock() = next_expiry(&*self.replica)?;
         self.publish(self.replica.applied().number);
         Ok(())
@@ -204,10 +204,6 @@ impl Shared {
     }
 }
 
-fn failed(error: &EngineError) -> io::Error {
-    io::Error::other(error.to_string())
-}
-
 impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
@@ -224,10 +220,8 @@ impl RaftStateMachine<Types> for StateMachine {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             // It may wait for the disk.
-            tokio::task::block_in_place(|| self.0.apply(&entry)).map_err(|error| {
-                self.fail(error.to_string());
-                failed(&error)
-            })?;
+            let applied = tokio::task::block_in_place(|| self.0.apply(&entry));
+            applied.inspect_err(|error| self.fail(error.to_string())).map_err(io::Error::other)?;
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -239,16 +233,15 @@ impl RaftStateMachine<Types> for StateMachine {
         self.clone()
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
+    async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let shared = &self.0;
         tokio::task::block_in_place(|| match snapshot {
-            SnapshotData::Received(copy) => shared.replica.install(&copy.path).map_err(|error| failed(&error)),
-            SnapshotData::Live(node) => shared.replica.install(&node.copy()?.path).map_err(|error| failed(&error)),
+            SnapshotData::Received(copy) => shared.replica.install(&copy.path).map_err(io::Error::other),
+            SnapshotData::Live(node) => shared.replica.install(&node.copy()?.path).map_err(io::Error::other),
         })?;
-        *shared.membership.lock() = meta.last_membership.clone();
         shared.proposals.abandon();
         shared.feed.restart(shared.replica.applied());
-        shared.load().map_err(|error| failed(&error))
+        shared.load().map_err(io::Error::other)
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {

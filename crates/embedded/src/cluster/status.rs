@@ -16,28 +16,23 @@ use crate::{engine::WriteAvailability, log::CommitLog as _, mutant};
 /// From this time for a sync on, health names the disk.
 const SYNC_SLOW: Duration = Duration::from_millis(300);
 
-/// A node's own health.
-pub(super) struct Condition {
-    pub(super) state: StoreState,
-    pub(super) problem: Option<String>,
-}
-
 impl<E: Replica> Member<E> {
-    pub(super) fn condition(&self) -> Condition {
+    /// This node's own state, and its problems.
+    pub(super) fn condition(&self) -> (StoreState, Option<String>) {
         let (disk_state, _, disk_problem) = self.disk_condition();
         let is_excluded = self.exclusion.refusal().is_some();
         let outage = if is_excluded { None } else { self.awaited().or_else(|| self.outage()) };
         let has_failed = self.state.failure().borrow().is_some();
         let state = match disk_state {
             StoreState::Damaged if has_failed => disk_state,
-            _ if has_failed => return Condition { state: StoreState::Failed, problem: None },
-            _ if self.stopping.is_cancelled() => return Condition { state: StoreState::Stopping, problem: None },
+            _ if has_failed => return (StoreState::Failed, None),
+            _ if self.stopping.is_cancelled() => return (StoreState::Stopping, None),
             _ if is_excluded || outage.is_some() => StoreState::Unreachable,
             _ => disk_state,
         };
         let problems =
             [outage, self.exclusion.reason(), disk_problem, self.listener_problem().or_else(|| self.dial_problem()), self.clock.problem()];
-        Condition { state, problem: problems.into_iter().flatten().reduce(|all, problem| format!("{all}; {problem}")) }
+        (state, problems.into_iter().flatten().reduce(|all, problem| format!("{all}; {problem}")))
     }
 
     /// Why linearizable reads fail at this node, if they do.
@@ -67,11 +62,8 @@ impl<E: Replica> Member<E> {
         let slow = (delay >= SYNC_SLOW).then(|| format!("a sync of the log takes {:.1} seconds; look at the disk", delay.as_secs_f32()));
         match (self.engine.room(), self.engine.refusal()) {
             (WriteAvailability::Damaged, _) => {
-                let problem = format!(
-                    "{} is damaged or can't be read; look at the disk, and replace this node",
-                    self.engine.damage().unwrap_or_default()
-                );
-                (StoreState::Damaged, Eligibility::CannotWrite, Some(problem))
+                let advice = "is damaged or can't be read; look at the disk, and replace this node";
+                (StoreState::Damaged, Eligibility::CannotWrite, Some(format!("{} {advice}", self.engine.damage().unwrap_or_default())))
             }
             (WriteAvailability::Full(shortage), _) | (_, Some(shortage)) => full(shortage.to_string()),
             _ if !self.log.has_room() => full("the disk has no room for the cluster's log; make room".to_owned()),
@@ -86,14 +78,10 @@ impl<E: Replica> Member<E> {
     }
 
     fn dial_problem(&self) -> Option<String> {
-        self.contacts.last_round().iter().find_map(|answer| {
-            let own = answer.node.peer(self.id)?;
-            Some(format!(
-                "node {:016x} can't connect to this one at {} ({}); check its certificate and the firewalls of both, or with a new address run `kvstore cluster add NEW_URL`",
-                answer.node.id,
-                own.url,
-                own.dial_error.as_ref()?
-            ))
+        self.contacts.last_round().iter().find_map(|contact| {
+            let (id, PeerReport { url, dial_error, .. }) = (contact.node.id, contact.node.peer(self.id)?);
+            let advice = "check its certificate and the firewalls of both, or with a new address run `kvstore cluster add NEW_URL`";
+            Some(format!("node {id:016x} can't connect to this one at {url} ({}); {advice}", dial_error.as_ref()?))
         })
     }
 
@@ -116,8 +104,9 @@ impl<E: Replica> Member<E> {
     pub(super) fn refusal(&self) -> StoreError {
         let leader = self.leader.borrow().clone();
         match leader {
-            Leader::There { .. } if !self.members(None).has_majority() => Reason::NoMajority.into(),
-            leader => leader.refusal(),
+            Leader::None => Reason::NoLeader.into(),
+            Leader::There { url, .. } if self.members(None).has_majority() => StoreError::from(Reason::LeaderUnreachable).at_node(&url),
+            _ => Reason::NoMajority.into(),
         }
     }
 
@@ -126,7 +115,7 @@ impl<E: Replica> Member<E> {
         self.members(Some(self.condition()))
     }
 
-    fn members(&self, mut own: Option<Condition>) -> ClusterStatus {
+    fn members(&self, mut own: Option<(StoreState, Option<String>)>) -> ClusterStatus {
         let now = self.raft.server_metrics().borrow_watched().clone();
         let voter_sets = now.membership_config.membership().get_joint_config().clone();
         // Raft's own view is out of date while it waits for a stalled disk.
@@ -141,7 +130,7 @@ impl<E: Replica> Member<E> {
             if id == self.id {
                 (member.last_contact, member.is_excluded) = (Some(Duration::ZERO), self.exclusion.refusal().is_some());
                 member.lag = self.contacts.lag(self.engine.applied().number);
-                (member.state, member.problem) = own.take().map_or((None, None), |own| (Some(own.state), own.problem));
+                (member.state, member.problem) = own.take().map_or((None, None), |(state, problem)| (Some(state), problem));
             } else {
                 self.fill_in(&mut member);
             }
@@ -177,7 +166,7 @@ impl<E: Replica> Member<E> {
             id: node.id,
             url: node.url,
         });
-        let (Condition { state, problem }, (applied, position)) = (self.condition(), self.state.reached());
+        let ((state, problem), (applied, position)) = (self.condition(), self.state.reached());
         Introduction {
             id: self.id,
             is_member: !self.log.raft_log.is_new(),

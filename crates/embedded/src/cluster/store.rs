@@ -1,10 +1,10 @@
 //! `ClusterStore`: a Store over a `Member`.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Budget, Capabilities, Checkpoint, Clock, Held, MembershipChange, Reason, Status, Store, StoreError,
+    ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, Held, MembershipChange, Reason, Status, Store, StoreError,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -26,34 +26,19 @@ use super::{
     monitor::describe_metrics,
     network::Network,
     peers::{Connect, Peers},
-    proposals::Proposals,
     quorum_log::QuorumLog,
     replica::Replica,
     snapshot::Snapshots,
     state_machine::{Raft, StateMachine},
-    status::Condition,
     timing::Timing,
 };
-use crate::{limits::CLOSE_MS_MAX, reads::Reads};
+use crate::{config::EmbeddedConfig, limits::CLOSE_MS_MAX, reads::Reads};
 
 /// The last answers to other nodes need so long.
 const LAST_ANSWERS: Duration = Duration::from_millis(100);
 
 /// Takes connections of other nodes.
 pub type Accept = Arc<dyn Fn(BoxStream) + Send + Sync>;
-
-/// What a node is made of, once its files are open.
-pub(crate) struct Parts<E> {
-    pub(crate) id: u64,
-    pub(crate) engine: Arc<E>,
-    pub(crate) log: Arc<QuorumLog>,
-    pub(crate) proposals: Arc<Proposals>,
-    /// Memory for what is in flight.
-    pub(crate) budget: Budget,
-    /// The data directory.
-    pub(crate) root: PathBuf,
-    pub(crate) timing: Timing,
-}
 
 /// How a node is a part of its cluster.
 #[derive(Clone)]
@@ -81,17 +66,19 @@ pub(crate) struct ClusterStore<E: Replica> {
 impl<E: Replica> ClusterStore<E> {
     /// Starts the node's part in the cluster.
     pub(crate) fn start(
-        parts: Parts<E>,
+        id: u64,
+        (engine, log): (Arc<E>, Arc<QuorumLog>),
+        config: &EmbeddedConfig,
         membership: Membership,
         clock: Arc<dyn Clock>,
-        reclaim_every: Option<Duration>,
+        timing: Timing,
     ) -> io::Result<(Arc<Self>, Accept)> {
-        let Parts { id, engine, log, proposals, budget, root, timing } = parts;
-        let (raft_log, log_ends) = (log.raft_log.clone(), Arc::new(LogEnds::open(&root)));
+        let (raft_log, log_ends) = (log.raft_log.clone(), Arc::new(LogEnds::open(&config.data_dir)));
         let Membership { nodes, secret, secret_also, objection, listener_problem, connect } = membership;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("raft").enable_all().build()?;
         let peers = Arc::new(Peers::new(id, Secrets::new(&secret, secret_also.as_deref()), connect, timing.connect()));
-        let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&log.feed), proposals).map_err(io::Error::other)?;
+        let state =
+            StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&log.feed), Arc::clone(&log.proposals)).map_err(io::Error::other)?;
         // The library would read 64 entries at once, however large they are.
         catch_up(&*engine, &raft_log, &state, raft_log.committed_end()).map_err(io::Error::other)?;
         let snapshots = Snapshots::new(Arc::clone(&engine) as _);
@@ -113,7 +100,7 @@ impl<E: Replica> ClusterStore<E> {
             peers,
             snapshots,
             contacts: Default::default(),
-            exclusion: Exclusion::open(&root, id),
+            exclusion: Exclusion::open(&config.data_dir, id),
             log_ends,
             read_rounds: Default::default(),
             timing,
@@ -122,8 +109,9 @@ impl<E: Replica> ClusterStore<E> {
             changing_voters: Default::default(),
             quorum_shortage: Default::default(),
             clock: ClusterClock::new(clock),
-            budget,
-            leader: watch::Sender::default(),
+            budget: config.budget.clone(),
+            changes_kept: config.changes_kept,
+            leader: watch::Sender::new(Leader::None),
             writer: watch::Sender::new(None),
             stopping: CancellationToken::new(),
             nodes,
@@ -131,24 +119,21 @@ impl<E: Replica> ClusterStore<E> {
         });
         member.peers.endpoint.handler.get_or_init(|| Arc::downgrade(&member) as _);
         describe_metrics();
-        let _enter = runtime.enter();
+        let handle = runtime.handle().clone();
+        let _enter = handle.enter();
         // It ends its writer itself when the node stops.
-        tokio::spawn(Arc::clone(&member).lead(reclaim_every));
+        tokio::spawn(Arc::clone(&member).lead(config.reclaim_every));
         member.spawn(Member::follow_leader);
         member.spawn(Member::run_election_timer);
         member.spawn(Member::transfer_when_impaired);
         member.spawn(|member| member.form(objection));
         member.spawn(Member::grow);
         member.spawn(Member::watch_members);
-        member.spawn(Member::watch_links);
+        member.spawn(Member::keep_links);
         member.spawn(Member::upkeep);
         member.spawn(Member::run_read_rounds);
-        let (peers, handle) = (Arc::clone(&member.peers), runtime.handle().clone());
-        let accept: Accept = Arc::new(move |stream| {
-            let peers = Arc::clone(&peers);
-            handle.spawn(async move { peers.accept(stream).await });
-        });
-        drop(_enter);
+        let (peers, handle) = (Arc::clone(&member.peers), handle.clone());
+        let accept: Accept = Arc::new(move |stream| drop(handle.spawn(Arc::clone(&peers).accept(stream))));
         Ok((Arc::new(Self { member, runtime: Some(runtime) }), accept))
     }
 
@@ -184,7 +169,9 @@ impl<E: Replica> Member<E> {
 #[async_trait]
 impl<E: Replica> Store for ClusterStore<E> {
     async fn read(&self, key: &Key, projection: Projection, consistency: Consistency) -> Result<Option<Entry>, StoreError> {
-        let now = self.settle(consistency).await?;
+        // Without its tokens, a diverged node could not serve the metrics that carry its alarm.
+        let is_exempt = consistency == Consistency::Stale && key.is_of_access_document();
+        let now = if is_exempt { self.now() } else { self.settle(consistency).await? };
         self.member.reads.read(key, projection, now).await
     }
 
@@ -266,7 +253,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn status(&self) -> Status {
-        let (engine, Condition { state, problem }) = (&self.member.engine, self.member.condition());
+        let (engine, (state, problem)) = (&self.member.engine, self.member.condition());
         let disk = engine.disk();
         Status {
             backend: engine.name(),
@@ -316,12 +303,9 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     async fn failed(&self) -> String {
+        // The state machine owns the sender, so the wait ends only with a failure.
         let mut failure = self.member.state.failure();
-        let reason = failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
-        match reason {
-            Some(reason) => reason,
-            None => std::future::pending().await,
-        }
+        failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()).unwrap_or_default()
     }
 
     fn can_be_reopened(&self) -> bool {

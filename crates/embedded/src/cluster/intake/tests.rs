@@ -20,7 +20,7 @@ use crate::{
         snapshot::{SnapshotData, Snapshots},
         state_machine::StateMachine,
     },
-    config::{ChangesKept, EmbeddedConfig},
+    config::EmbeddedConfig,
     engine::{Engine as _, ReadTier},
     log::{
         change_feed::{ChangeFeed, Found},
@@ -46,8 +46,7 @@ impl Follower {
         let (mut opened, config) =
             (None, EmbeddedConfig { memory: MemoryPlan::from_mb(64), archive_hold_bytes: Some(0), ..EmbeddedConfig::new(dir) });
         let engine = RocksEngine::open_member(&config, &mut |of| {
-            let log =
-                RaftLog::open(&of.root.join("raft"), of.identity, None, ChangesKept::default(), MemoryPlan::from_mb(256)).expect("a log");
+            let log = RaftLog::open(&of.root.join("raft"), of.identity, None, MemoryPlan::from_mb(256)).expect("a log");
             let end = FeedCursor { record: of.applied.number, run: of.applied.run, ..FeedCursor::default() };
             let feed = Arc::new(ChangeFeed::new(Arc::new(log.clone()), end, Budget::default()));
             opened = Some((log.clone(), Arc::clone(&feed)));

@@ -2,9 +2,10 @@
 //!
 //! Raft appends whatever it is given, so entries have to wait before they get there.
 
+use openraft::LogIdOptionExt as _;
 use tokio::sync::watch;
 
-use super::{RaftLog, step::after};
+use super::RaftLog;
 use crate::mutant;
 
 /// Memory of entries that are not on disk yet. One more append may come on top.
@@ -27,7 +28,7 @@ impl RaftLog {
     /// What keeps a follower that has applied so many entries from taking more.
     pub(crate) fn backlog(&self, applied: u64) -> Option<Backlog> {
         let contents = self.contents();
-        let unapplied = after(contents.committed.min(contents.last).as_ref()).saturating_sub(applied);
+        let unapplied = contents.committed.min(contents.last).next_index().saturating_sub(applied);
         if contents.is_full {
             Some(Backlog::Full)
         } else if contents.unsynced_bytes > UNSYNCED_BYTES_MAX {

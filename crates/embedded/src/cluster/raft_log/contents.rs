@@ -7,11 +7,11 @@ use std::{
     time::Duration,
 };
 
-use openraft::{EntryPayload, storage::IOFlushed};
+use openraft::{EntryPayload, LogIdOptionExt as _, storage::IOFlushed};
 
 use super::{
     files::Files,
-    step::{RecordPlace, Step, after},
+    step::{RecordPlace, Step},
     sync_times::SyncTimes,
 };
 use crate::{
@@ -77,7 +77,7 @@ impl Contents {
     /// Reads the files. Entries after `applied` come into memory.
     pub(super) fn read(files: &Files, applied: Option<&LogId>, recent_bytes_max: u64) -> io::Result<Self> {
         let mut contents = Self { recent_bytes_max, ..Self::default() };
-        files.read_all(after(applied), &mut |place, record| {
+        files.read_all(applied.copied().next_index(), &mut |place, record| {
             (contents.vote, contents.committed) = (record.vote, record.committed);
             for step in record.steps {
                 if contents.last.is_none() {
@@ -94,7 +94,7 @@ impl Contents {
                 }
             }
         })?;
-        contents.written = after(contents.last.as_ref());
+        contents.written = contents.last.next_index();
         Ok(contents)
     }
 
@@ -124,13 +124,13 @@ impl Contents {
         if previous == self.last {
             return;
         }
-        let next = after(previous.as_ref());
-        if next > after(self.last.as_ref()) {
+        let next = previous.next_index();
+        if next > self.last.next_index() {
             // What lies between came by a snapshot.
             self.recent.clear();
             self.forget_places();
             self.purged = previous;
-        } else if next < after(self.purged.as_ref()) {
+        } else if next < self.purged.next_index() {
             // The oldest file begins with entries that a later record truncates.
             self.purged = previous;
         }
@@ -163,7 +163,7 @@ impl Contents {
 
     /// Whether the entry of this index, if there is one, is in memory.
     pub(super) fn is_recent(&self, index: u64) -> bool {
-        index >= self.recent.front().map_or(after(self.last.as_ref()), |entry| entry.log_id.index)
+        index >= self.recent.front().map_or(self.last.next_index(), |entry| entry.log_id.index)
     }
 
     /// Notes that steps are on disk.
@@ -194,7 +194,7 @@ impl Contents {
         while self.recent.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
             self.drop_oldest();
         }
-        let is_empty = after(self.last.as_ref()) <= after(self.purged.as_ref());
+        let is_empty = self.last.next_index() <= self.purged.next_index();
         if is_empty {
             self.last = self.purged;
             self.forget_places();
@@ -211,19 +211,19 @@ impl Contents {
 
     /// The indexes of the first entry, and after the last one.
     pub(super) fn range(&self) -> (u64, u64) {
-        (self.first(), after(self.last.as_ref()))
+        (self.first(), self.last.next_index())
     }
 
     /// The index of the first entry. A log that nothing was purged from may begin after 0.
     pub(super) fn first(&self) -> u64 {
         let found =
             self.places.first_key_value().map(|(first, _)| *first).into_iter().chain(self.recent.front().map(|entry| entry.log_id.index));
-        if self.purged.is_some() { after(self.purged.as_ref()) } else { found.min().unwrap_or(0) }
+        if self.purged.is_some() { self.purged.next_index() } else { found.min().unwrap_or(0) }
     }
 
     /// Entries of this range that are in memory, and the range of those that are in the files alone. The range begins within the log.
     pub(super) fn read_recent(&self, range: &Range<u64>) -> (Range<u64>, Vec<Entry>) {
-        let range = range.start..range.end.min(after(self.last.as_ref()));
+        let range = range.start..range.end.min(self.last.next_index());
         let first = self.recent.front().map_or(range.end, |entry| entry.log_id.index);
         let recent = self.recent.iter().skip(usize::try_from(range.start.saturating_sub(first)).unwrap_or(usize::MAX));
         let recent = recent.take_while(|entry| entry.log_id.index < range.end).cloned().collect();

@@ -3,8 +3,9 @@
 use std::{io, ops::Range};
 
 use kvstore_types::{DecodeError, encoding::Reader as _};
+use openraft::LogIdOptionExt as _;
 
-use super::step::{FORMAT, RecordPlace, after};
+use super::step::{FORMAT, RecordPlace};
 use crate::{
     cluster::{
         codec::{self, EncodedEntry, take_values},
@@ -44,7 +45,7 @@ impl Files {
         let (mut records, mut place, range) = (self.0.records(), LogOffset::default(), from..u64::MAX);
         while let Some((record, next)) = records.read(place, &mut |record| has_values_of(record, &range))? {
             let number = record.id.number;
-            take(RecordPlace { place, number }, decode(record, &range).map_err(damaged)?);
+            take(RecordPlace { place, number }, decode(&record, &range).map_err(damaged)?);
             place = next;
         }
         Ok(())
@@ -57,8 +58,8 @@ impl Files {
             if before.is_some_and(|before| record.id.number >= before) {
                 break;
             }
-            for step in decode(record, range).map_err(damaged)?.steps {
-                let next = after(step.previous.as_ref());
+            for step in decode(&record, range).map_err(damaged)?.steps {
+                let next = step.previous.next_index();
                 found.retain(|entry: &Entry| entry.log_id.index < next);
                 found.extend(step.entries);
             }
@@ -68,56 +69,31 @@ impl Files {
     }
 }
 
-/// Whether a record has values of entries of this range.
+/// Whether a record has values of entries of this range. Decoding it without its values fails exactly in that case, or if it is corrupt.
 fn has_values_of(record: &Record, range: &Range<u64>) -> bool {
-    let mut any = false;
-    let looked = each_step(&record.heads, |_, entry| {
-        any |= entry.is_some_and(|entry| range.contains(&entry.id.index) && entry.values_len() > 0);
-        Ok(())
-    });
-    // What is damaged is told by whoever decodes it.
-    any && looked.is_ok()
+    decode(record, range).is_err()
 }
 
-fn decode(record: Record, range: &Range<u64>) -> Result<LogRecord, DecodeError> {
-    let Record { heads, mut values, .. } = record;
-    let has_values = !values.is_empty();
-    let mut steps: Vec<WrittenStep> = Vec::new();
-    let (vote, committed) = each_step(&heads, |previous, entry| {
-        let Some(entry) = entry else {
-            steps.push(WrittenStep { previous, ids: Vec::new(), entries: Vec::new() });
-            return Ok(());
-        };
-        let step = steps.last_mut().ok_or(DecodeError::OutOfRange)?;
-        step.ids.push(entry.id);
-        if range.contains(&entry.id.index) {
-            step.entries.push(entry.decode(&mut values)?);
-        } else if has_values {
-            take_values(&mut values, entry.values_len())?;
-        }
-        Ok(())
-    })?;
-    Ok(LogRecord { vote, committed, steps })
-}
-
-/// Goes through the steps of a record. Each begins with a call without an entry.
-fn each_step<'a>(
-    mut heads: &'a [u8],
-    mut take: impl FnMut(Option<LogId>, Option<EncodedEntry<'a>>) -> Result<(), DecodeError>,
-) -> Result<(Option<Vote>, Option<LogId>), DecodeError> {
-    let heads = &mut heads;
+fn decode(record: &Record, range: &Range<u64>) -> Result<LogRecord, DecodeError> {
+    let (heads, mut values) = (&mut &record.heads[..], record.values.clone());
     match heads.take_u8()? {
         FORMAT => {}
         other => return Err(DecodeError::UnknownFormat(other)),
     }
-    let (vote, committed) = (codec::take_vote(heads)?, codec::take_log_id(heads)?);
+    let mut decoded = LogRecord { vote: codec::take_vote(heads)?, committed: codec::take_log_id(heads)?, steps: Vec::new() };
     while !heads.is_empty() {
-        let previous = codec::take_log_id(heads)?;
-        take(previous, None)?;
+        let mut step = WrittenStep { previous: codec::take_log_id(heads)?, ids: Vec::new(), entries: Vec::new() };
         let (count, first) = (heads.take_varint()?, heads.take_varint()?);
         for index in first..first.saturating_add(count) {
-            take(previous, Some(EncodedEntry::take(heads, index)?))?;
+            let entry = EncodedEntry::take(heads, index)?;
+            step.ids.push(entry.id);
+            if range.contains(&index) {
+                step.entries.push(entry.decode(&mut values)?);
+            } else if !record.values.is_empty() {
+                take_values(&mut values, entry.values_len())?;
+            }
         }
+        decoded.steps.push(step);
     }
-    Ok((vote, committed))
+    Ok(decoded)
 }

@@ -23,8 +23,3 @@ pub(super) struct RecordPlace {
     pub(super) place: LogOffset,
     pub(super) number: u64,
 }
-
-/// The index after an entry.
-pub(super) fn after(id: Option<&LogId>) -> u64 {
-    id.map_or(0, |id| id.index + 1)
-}

@@ -11,16 +11,12 @@ use futures_util::{
     stream::{self, Stream},
 };
 use openraft::{
-    OptionalSend, RaftLogReader,
+    LogIdOptionExt as _, OptionalSend, RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage},
     type_config::TypeConfigExt as _,
 };
 
-use super::{
-    RaftLog,
-    contents::Contents,
-    step::{Step, after},
-};
+use super::{RaftLog, contents::Contents, step::Step};
 use crate::{
     cluster::raft_types::{Entry, LogId, Types, Vote},
     mutant,
@@ -190,7 +186,7 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         self.change(|contents| {
-            if after(last.as_ref()) < after(contents.last.as_ref()) {
+            if last.next_index() < contents.last.next_index() {
                 contents.begin_after(last);
                 contents.queue.push(Step { previous: last, entries: Vec::new(), flushed: None });
             }

@@ -27,7 +27,7 @@ use crate::{
 const IDENTITY: &str = "0123456789abcdef0123456789abcdef";
 
 fn open(dir: &Path) -> RaftLog {
-    RaftLog::open(dir, IDENTITY, None, ChangesKept::default(), MemoryPlan::from_mb(256)).expect("a log")
+    RaftLog::open(dir, IDENTITY, None, MemoryPlan::from_mb(256)).expect("a log")
 }
 
 fn blanks(term: u64, range: std::ops::Range<u64>) -> Vec<Entry> {
@@ -60,7 +60,7 @@ async fn what_was_truncated_does_not_come_back() {
 /// The last record was cut off as one that nobody had been answered for, and with it a write that two of three nodes had acknowledged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_whose_last_record_is_damaged_or_whose_mark_is_missing_is_refused() {
-    let refused = |dir: &Path| match RaftLog::open(dir, IDENTITY, None, ChangesKept::default(), MemoryPlan::from_mb(256)) {
+    let refused = |dir: &Path| match RaftLog::open(dir, IDENTITY, None, MemoryPlan::from_mb(256)) {
         Err(error) => error.to_string(),
         Ok(_) => panic!("it was opened"),
     };

@@ -83,7 +83,7 @@ fn a_follower_that_fails_on_corrupt_data_exits_with_4_and_advises_replacement() 
 fn log_leaves_space_for_its_next_file(is_cluster: bool) {
     const FLOOR_MIB: u64 = 64;
     let nodes = Nodes::new(3);
-    let script = r#"mount -t tmpfs -o size=256m tmpfs "$1" && export KVSTORE_DATA_DIR="$1/data" && { [ ! -d "$2" ] || cp -a "$2" "$1/data"; } \
+    let script = r#"mount -t tmpfs -o size=320m tmpfs "$1" && export KVSTORE_DATA_DIR="$1/data" && { [ ! -d "$2" ] || cp -a "$2" "$1/data"; } \
         && exec "$0" serve --listen "$3" --memory-mb 64 --free-space-floor-mb "$4""#;
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--mount", "sh", "-c", script, env!("CARGO_BIN_EXE_kvstore")]);
