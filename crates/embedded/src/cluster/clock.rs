@@ -33,7 +33,7 @@ struct State {
     problem: Option<String>,
 }
 
-/// What a node knows about the time, in microseconds since the epoch.
+/// The clock readings that are available to a node, in microseconds since the epoch.
 pub(super) struct Readings {
     /// The earliest and the latest possible value of the system clock of each voter that responds.
     pub(super) voters: Vec<(i64, i64)>,

@@ -2,7 +2,7 @@
 //! `exclusion.rs`. The cluster never chooses between two histories, because either one may hold acknowledged writes.
 //!
 //! - *Rollback.* Vote and append requests carry the last entry that the recipient is known to have synced (`log_ends.rs`).
-//! - *Fork.* A rolled-back node that nobody noticed can help to elect a leader that lacks committed entries. Before a node accepts anything
+//! - *Fork.* An undetected rolled-back node can help to elect a leader that lacks committed entries. Before a node accepts anything
 //!   from a new leader, it therefore asks whether that leader has its last committed entry.
 
 use bytes::Bytes;
@@ -55,7 +55,7 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// Refuses entries that would replace committed ones. Terms never fall along a log, so a sound leader sends none.
+    /// Refuses entries that would replace committed ones. Terms never fall along a log, so a correct leader sends none.
     pub(super) fn check_entries(&self, request: &AppendEntriesRequest<Types>) -> Result<(), String> {
         let Some(committed) = self.committed() else { return Ok(()) };
         let mut ids = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));

@@ -1,5 +1,5 @@
 //! `Exclusion`: why a node does not take part in its cluster. A divergence is stored in the file `EXCLUDED` (the node's id, then the reason),
-//! because only an operator may clear that alarm, and the nodes that have the evidence may be down at the next start.
+//! because only an operator may clear that alarm, and the nodes that have the evidence may be down after a restart.
 
 use std::{
     fs,

@@ -100,7 +100,7 @@ pub(crate) struct Link {
 
 struct LinkState {
     frames: mpsc::Sender<Frame>,
-    /// Calls that await their answers.
+    /// Calls that await their responses.
     pending: Mutex<HashMap<u64, oneshot::Sender<Frame>>>,
     next_call: AtomicU64,
     /// The top bit of this end's calls.

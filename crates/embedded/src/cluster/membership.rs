@@ -204,7 +204,7 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// Changes the voters, and leaves alone what other changes did meanwhile: a new node may have learnt for an hour.
+    /// Changes the voters, but preserves concurrent changes, because a learner may have taken an hour to catch up.
     pub(super) async fn change_voters(&self, added: &[u64], removed: Option<u64>) -> Result<(), String> {
         let _turn = self.changing_voters.lock().await;
         self.check_majorities(added, removed).await?;

@@ -1,6 +1,6 @@
 //! Disks that stall, fill up or return corrupt data.
 
-use std::{fs, os::unix::fs::FileExt as _, process::Command, time::Duration};
+use std::{fs, process::Command, time::Duration};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -59,21 +59,12 @@ fn puts_are_rejected_if_the_only_responding_follower_is_low_on_space() {
 fn a_follower_that_fails_on_corrupt_data_exits_with_4_and_advises_replacement() {
     let mut rig = Rig::three();
     let [leader, follower, _] = rig.roles();
-    let mut noise = vec![0; 1 << 20];
-    fs::File::open("/dev/urandom").and_then(|mut random| std::io::Read::read_exact(&mut random, &mut noise)).expect("random bytes");
-    let address = rig.nodes.address(leader);
-    let write = |key: &str| eventually("a write", || put(&address, key, &noise, DEADLINE));
-    write("large");
-    assert!(rig.has(follower, "large"));
-    rig.stop(follower);
-    let files = fs::read_dir(rig.nodes.data(follower).join("db-000001")).expect("a database").flatten().map(|file| file.path());
-    let blob = files.filter(|path| path.extension().is_some_and(|extension| extension == "blob")).min().expect("a blob file");
-    fs::File::options().write(true).open(blob).and_then(|file| file.write_all_at(b"corrupt!", 500_000)).expect("writable");
-    rig.start_with(follower, &["--memory-mb", "64"]);
-    eventually("the corruption is found", || rig.request(follower, "GET", "large") == 500);
+    let noise = rig.corrupt_large_value(follower, &["--memory-mb", "64"]);
     let mut server = rig.take(follower);
-    for number in (0..200).take_while(|_| !server.said().contains("could not be applied")) {
-        write(&format!("more-{number}"));
+    for number in (0..400).take_while(|_| !server.said().contains("could not be applied")) {
+        // The keys surround the corrupt value, so a compaction has to read it.
+        let key = format!("{}{number}", ["a", "z"][number % 2]);
+        eventually("a write", || put(&rig.nodes.address(leader), &key, &noise, DEADLINE));
     }
     assert_eq!(server.wait().code(), Some(4), "{}", server.said());
     assert!(server.said().contains("kvstore cluster replace") && !server.said().contains("start again"), "{}", server.said());

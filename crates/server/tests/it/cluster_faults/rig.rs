@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::{Read as _, Write as _},
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
@@ -12,9 +13,9 @@ use kvstore_testkit::{Flow, Proxy};
 
 use crate::{
     cluster_nodes::Nodes,
-    cluster_stalls::compile_shim,
+    cluster_stalls::{compile_shim, put},
     cluster_status::wait_until_sound,
-    running::{Server, eventually, expect_exit, run, text},
+    running::{DEADLINE, Server, eventually, expect_exit, run, text},
 };
 
 pub(super) const ALL: [usize; 3] = [0, 1, 2];
@@ -91,6 +92,20 @@ impl Rig {
         let mut copy = Command::new("cp");
         copy.arg("-a").args([self.nodes.data(from), self.nodes.data(to)]);
         expect_exit(&run(copy, b""), 0);
+    }
+
+    /// Stores a large random value under `large`, corrupts it in one node's files, and restarts that node. Returns the value.
+    pub(super) fn corrupt_large_value(&mut self, node: usize, arguments: &[&str]) -> Vec<u8> {
+        let mut noise = vec![0; 1 << 20];
+        fs::File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut noise)).expect("random bytes");
+        eventually("a write", || put(&self.nodes.address(node), "large", &noise, DEADLINE));
+        eventually("the node has the value", || self.at(node).http_get("/kv-store/v1/kv/large/").starts_with("HTTP/1.1 200"));
+        self.stop(node);
+        let files = fs::read_dir(self.nodes.data(node).join("db-000001")).expect("a database").flatten().map(|file| file.path());
+        let blob = files.filter(|path| path.extension().is_some_and(|extension| extension == "blob")).min().expect("a blob file");
+        fs::File::options().write(true).open(blob).and_then(|file| file.write_all_at(b"corrupt!", 500_000)).expect("writable");
+        self.start_with(node, arguments);
+        noise
     }
 
     pub(super) fn set_round_trip(&self, millis: u64) {
