@@ -6,48 +6,33 @@
 use std::{sync::Arc, time::Duration};
 
 use openraft::{ServerState, async_runtime::WatchReceiver as _};
-use tokio::task::JoinHandle;
 
-use super::{leader::Leader, member::Member, replica::Replica};
-use crate::{mutant, writer::Writer};
-
-/// A leadership that could not begin is tried again after so long.
-const PAUSE: Duration = Duration::from_millis(50);
+use super::{leader::Leader, member::Member, replica::Replica, timing::RETRY_PAUSE};
+use crate::{mutant, store_time::StoreTime, writer::Writer};
 
 impl<E: Replica> Member<E> {
     /// Notes who leads, until the node stops.
     pub(super) async fn follow_leader(self: Arc<Self>) {
-        let mut metrics = self.raft.server_metrics();
+        let (mut metrics, mut voted) = (self.raft.server_metrics(), self.log.raft_log.watch_vote());
         loop {
-            let leader = {
-                let now = metrics.borrow_watched();
-                let term = now.vote.leader_id.term;
-                match now.current_leader {
-                    Some(id) if id == self.id => {
-                        if now.state == ServerState::Leader {
-                            Leader::Here(term)
-                        } else {
-                            Leader::None
-                        }
-                    }
-                    Some(id) => {
-                        now.membership_config.get_node(&id).map_or(Leader::None, |node| Leader::There { id, url: node.addr.clone(), term })
-                    }
-                    None => Leader::None,
-                }
+            let now = metrics.borrow_watched().clone();
+            let term = now.vote.leader_id.term;
+            // Raft's metrics do not change while it waits for a stalled disk to store a vote. The log has the new term before the sync.
+            let leader = match now.current_leader.filter(|_| self.log.raft_log.term() <= term) {
+                Some(id) if id == self.id => (now.state == ServerState::Leader).then_some(Leader::Here(term)),
+                Some(id) => now.membership_config.get_node(&id).map(|node| Leader::There { id, url: node.addr.clone(), term }),
+                None => None,
             };
-            self.leader.send_if_modified(|known| {
-                let is_new = *known != leader;
-                if is_new {
-                    tracing::info!(%leader, "the cluster's leader");
-                    metrics::counter!("kvstore_cluster_leader_changes_total").increment((leader != Leader::None).into());
-                    *known = leader;
-                }
-                is_new
-            });
+            let leader = leader.unwrap_or(Leader::None);
+            if *self.leader.borrow() != leader {
+                let node = now.current_leader.filter(|_| leader != Leader::None).and_then(|id| now.membership_config.get_node(&id));
+                tracing::info!(leader = node.map_or("none", |node| &node.addr), term, "the cluster's leader");
+                metrics::counter!("kvstore_cluster_leader_changes_total").increment((leader != Leader::None).into());
+                self.leader.send_replace(leader);
+            }
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return },
-                () = self.stopping.cancelled() => return,
+                _ = voted.changed() => {}
             }
         }
     }
@@ -55,7 +40,6 @@ impl<E: Replica> Member<E> {
     /// Orders the cluster's writes for as long as this node leads, each time that it does.
     pub(super) async fn lead(self: Arc<Self>, reclaim_every: Option<Duration>) {
         let mut leader = self.leader.subscribe();
-        let mut ending: Option<JoinHandle<()>> = None;
         loop {
             let term = tokio::select! {
                 biased;
@@ -65,45 +49,37 @@ impl<E: Replica> Member<E> {
                     _ => return,
                 },
             };
-            if self.impediment().is_some() {
-                tokio::time::sleep(PAUSE).await;
-                continue;
+            if self.clock.now().is_none() {
+                self.poll_round().await;
             }
             let is_caught_up = async { self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term) };
-            if !mutant::is("leads-before-it-caught-up") && !is_caught_up.await {
-                tokio::time::sleep(PAUSE).await;
+            let may_lead = self.impediment().is_none() && self.clock.now().is_some();
+            if !may_lead || !(mutant::is("leads-before-it-caught-up") || is_caught_up.await) {
+                tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
-            // What the one before was waiting for is decided by now.
-            if let Some(ending) = ending.take() {
-                let _ = ending.await;
-            }
             self.log.lead(term);
-            let (engine, clock) = (Arc::clone(&self.engine), Arc::clone(&self.clock));
-            let counted = self.agree_on_time().await;
-            let started = tokio::task::spawn_blocking(move || Writer::start(&engine, clock, counted, reclaim_every)).await;
-            let writer = match started {
-                Ok(Ok(writer)) => Arc::new(writer),
-                Ok(Err(error)) => {
-                    tracing::warn!(%error, term, "this node leads the cluster, and can't order writes yet");
-                    tokio::time::sleep(PAUSE).await;
-                    continue;
-                }
-                Err(_) => return,
-            };
+            self.correct_clock();
+            let (engine, time) = (Arc::clone(&self.engine), StoreTime::new(Arc::clone(&self.clock.machine), self.engine.position().stamp));
+            let started = tokio::task::spawn_blocking(move || Writer::start(&engine, time, None, reclaim_every)).await;
+            // A leader without a writer would block the cluster, so the node exits and another one takes over.
+            let Ok(Ok(writer)) = started else { return self.state.fail("the threads of its writer could not be started".into()) };
+            let writer = Arc::new(writer);
             self.writer.send_replace(Some(Arc::clone(&writer)));
             tokio::select! {
                 _ = leader.wait_for(|leader| *leader != Leader::Here(term)) => {}
                 _ = writer.committer.failed() => {}
+                _ = self.exclusion.refused() => {}
                 () = self.stopping.cancelled() => {}
             }
             self.writer.send_replace(None);
-            // Those who use it still hold it; the last of them ends its threads, off the async workers.
-            ending = Some(tokio::spawn(end(writer)));
+            // This waits for the outcome of its last proposal, so the next writer never overlaps with it.
+            end(writer).await;
         }
     }
 }
 
+/// Waits until no request uses the writer, and then joins its threads off the async workers.
 async fn end<E: Replica>(mut writer: Arc<Writer<E>>) {
     writer.committer.close();
     loop {
@@ -111,6 +87,6 @@ async fn end<E: Replica>(mut writer: Arc<Writer<E>>) {
             Ok(last) => return drop(tokio::task::spawn_blocking(move || drop(last)).await),
             Err(held) => writer = held,
         }
-        tokio::time::sleep(PAUSE / 10).await;
+        tokio::time::sleep(RETRY_PAUSE / 10).await;
     }
 }

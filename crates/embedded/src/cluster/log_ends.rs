@@ -13,9 +13,7 @@ use parking_lot::Mutex;
 
 use super::raft_types::{LogId, log_id};
 
-pub(crate) const FILE: &str = "LOG_ENDS";
-
-pub(super) struct LogEnds {
+pub(crate) struct LogEnds {
     ends: Mutex<BTreeMap<u64, LogId>>,
     /// The text of the file. Held while it is written.
     saved: Mutex<String>,
@@ -24,7 +22,7 @@ pub(super) struct LogEnds {
 
 impl LogEnds {
     pub(super) fn open(root: &Path) -> Self {
-        let file = root.join(FILE);
+        let file = root.join("LOG_ENDS");
         let text = fs::read_to_string(&file).unwrap_or_default();
         let parse = |line: &str| {
             let [id, term, index] = line.strip_suffix('\n')?.split(' ').collect::<Vec<_>>().try_into().ok()?;
@@ -37,13 +35,10 @@ impl LogEnds {
         self.ends.lock().get(&id).copied()
     }
 
-    /// Raises the ends of members, and forgets those of former ones.
-    pub(super) fn raise(&self, members: &[u64], ends: impl Iterator<Item = (u64, LogId)>) {
-        let mut known = self.ends.lock();
-        for (id, end) in ends {
-            known.entry(id).and_modify(|known| *known = end.max(*known)).or_insert(end);
+    pub(super) fn raise(&self, id: u64, end: Option<LogId>) {
+        if let Some(end) = end {
+            self.ends.lock().entry(id).and_modify(|known| *known = end.max(*known)).or_insert(end);
         }
-        known.retain(|id, _| members.contains(id));
     }
 
     /// Writes the file where something has changed. Blocks. After a failure the next call tries again.

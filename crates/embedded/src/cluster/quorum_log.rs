@@ -34,7 +34,7 @@ use crate::{
 pub(crate) struct QuorumLog {
     pub(crate) feed: Arc<ChangeFeed>,
     pub(crate) raft_log: RaftLog,
-    proposals: Arc<Proposals>,
+    pub(crate) proposals: Arc<Proposals>,
     raft: OnceLock<(Raft, Handle)>,
     /// The term in which this node leads, if it does.
     term: AtomicU64,
@@ -72,7 +72,7 @@ impl QuorumLog {
         if !has_room {
             return Ok(Fate::Never);
         }
-        let fate = self.proposals.expect(term, proposal.evaluated_on);
+        let fate = self.proposals.expect(term);
         let (responder, answer) = ProgressResponder::complete_only();
         let proposed = raft.write(proposal).with_leader(committed_leader(term)).responder(responder).await;
         proposed.map_err(|error| EngineError::Write(format!("the cluster's log: {error}")))?;

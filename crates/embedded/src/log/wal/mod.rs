@@ -39,7 +39,7 @@ use self::{
     ahead::{Ahead, Filling, Prepared},
     closed::ClosedSegments,
     record::{ALIGNMENT, HEADER_BYTES, Header},
-    segment::{FIRST_RECORD, Name, SEGMENT_BYTES},
+    segment::{FIRST_RECORD, Name},
 };
 pub(crate) use self::{
     closed::ClosedSegment,
@@ -48,6 +48,7 @@ pub(crate) use self::{
     reader::Record,
     record::RecordId,
     recovery::Recovery,
+    segment::SEGMENT_BYTES,
 };
 use crate::{
     config::ChangesKept,
