@@ -22,6 +22,7 @@ use crate::{
 /// A server takes a file for sound that has its name and its length.
 const FILE_REMEDY: &str =
     "Later snapshots would reuse the corrupt file. Delete it and restart the server, or delete it and run `kvstore archive snapshot`";
+const LATEST_IS_RESTORABLE: &str = "This affects only earlier points in time, and it ends when they expire";
 const SNAPSHOT_REMEDY: &str = "Run `kvstore archive snapshot`, so that restores of the latest state no longer need this object";
 
 /// What was read of an archive.
@@ -68,15 +69,18 @@ pub async fn check(archive: &Archive, observer: &mut dyn CheckObserver) -> Resul
     faults.retain(|fault| fault.spoils.iter().any(|path| paths.contains(path)));
     let histories_before = histories(&objects);
     let losses = losses(&histories_before).into_iter().filter(|loss| later_losses.contains(loss));
-    let with_remedy = |what: String| if what.ends_with(FILE_REMEDY) { what } else { format!("{what}. {SNAPSHOT_REMEDY}") };
-    for what in faults.iter().map(|fault| fault.error.to_string()).chain(losses).map(with_remedy) {
+    let spoilt: HashSet<_> = faults.iter().flat_map(|fault| &fault.spoils).collect();
+    let is_sound = |object: &Object| paths.contains(&object.to_string()) && !spoilt.contains(&object.to_string());
+    let spans: Vec<_> = histories_before.iter().flat_map(|history| spans(&history.retaining(is_sound))).collect();
+    let reaches_end =
+        |newest: &History<'_>| spans.iter().any(|span| span.history == newest.id() && span.to.revision == newest.end.position.revision);
+    let advice = if histories_before.first().is_some_and(reaches_end) { LATEST_IS_RESTORABLE } else { SNAPSHOT_REMEDY };
+    for what in faults.iter().map(|fault| fault.error.to_string()).chain(losses) {
+        let what = if what.ends_with(FILE_REMEDY) { what } else { format!("{what}. {advice}") };
         observer.finding(Finding { place: "the archive".into(), key: None, what });
     }
     notes(&histories_before).into_iter().for_each(|note| observer.note(note));
-
-    let spoilt: HashSet<_> = faults.iter().flat_map(|fault| &fault.spoils).collect();
-    let is_sound = |object: &Object| paths.contains(&object.to_string()) && !spoilt.contains(&object.to_string());
-    Ok(CheckedArchive { read, spans: histories_before.iter().flat_map(|history| spans(&history.retaining(is_sound))).collect() })
+    Ok(CheckedArchive { read, spans })
 }
 
 impl Check<'_> {

@@ -15,12 +15,14 @@ use crate::{
 };
 
 /// A planned deletion, which the operator can inspect before it is applied.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Discard {
     pub history: HistoryId,
     /// The first and last revision that no other history contains, if there are any.
     pub revisions: Option<(Revision, Revision)>,
+    /// Whether no other history has received a later upload, in which case a running server is probably using this one.
+    pub is_newest: bool,
     /// When the history last received an upload.
     pub last_upload: Timestamp,
     /// The objects that belong only to this history.
@@ -44,7 +46,8 @@ impl Discard {
     /// The object store fails, or the history has changed since the plan was made.
     pub async fn apply(self, archive: &Archive) -> Result<usize, ArchiveError> {
         let scan = Scan::read(archive, archive.list().await?).await?;
-        if Self::from_scan(archive, &scan, self.history).await? != self {
+        let current = Self::from_scan(archive, &scan, self.history).await?;
+        if (&current.exclusive, &current.shared) != (&self.exclusive, &self.shared) {
             let reason = format!("history {} has changed, so a server is still writing to it. Stop that server first", self.history);
             return Err(ArchiveError::Refused(reason));
         }
@@ -84,6 +87,7 @@ impl Discard {
         Ok(Self {
             history: id,
             revisions: first.map(|first| (first, target.end.position.revision)),
+            is_newest: histories.first().is_some_and(|newest| newest.id() == id),
             last_upload: target.written,
             exclusive: exclusive.into_iter().cloned().collect(),
             shared: shared.map(|object| (object.clone(), needed_until(object))).collect(),

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use kvstore_storage::RecordId;
+use kvstore_storage::{RecordId, RestorePoint};
 use kvstore_types::Revision;
 
 use crate::{
@@ -71,16 +71,23 @@ impl Ancestry<'_> {
 }
 
 /// Returns the archived writes that directly follow the last record of a stopped store, which exist only if its data directory is stale.
+/// If the store was restored and has not been archived since, the comparison starts from the point to which it was `restored`.
 ///
 /// # Errors
 /// The archive cannot be listed.
 pub async fn writes_after(
     archive: &Archive,
     store: &str,
-    (record, revision): (RecordId, Revision),
+    end: (RecordId, Revision),
+    restored: Option<RestorePoint>,
 ) -> Result<Option<MissingWrites>, ArchiveError> {
     let objects = archive.list_merged().await?;
     let histories = histories(&objects);
+    let is_archived = objects.iter().any(|object| *object.store == *store);
+    let (record, revision) = match restored.filter(|point| !is_archived && point.abandoned.is_none()) {
+        Some(point) => (point.record, point.position.revision),
+        None => end,
+    };
     // Retention may already have deleted the record itself.
     let begins_later =
         |history: &History<'_>| history.objects().next().is_some_and(|first| *first.store == *store && first.after() > record.number);

@@ -46,6 +46,8 @@ pub(crate) const VERIFY_EVERY_UPLOADS: u32 = 4;
 pub(crate) const VERIFY_INTERVAL: Duration = Duration::from_secs(40);
 /// How often an idle store verifies its archive.
 pub(crate) const VERIFY_INTERVAL_IDLE: Duration = Duration::from_secs(3_600);
+/// A shutdown waits at most this long for its verification of the archive.
+pub(crate) const FINAL_VERIFICATION_MAX: Duration = Duration::from_secs(5);
 /// For this long after startup, even an idle store watches for writes of the server that it may have replaced.
 pub(crate) const OVERLAP_WINDOW: Duration = Duration::from_secs(600);
 /// A verification lists at most this many log objects of a store, which is one page of an S3 listing.

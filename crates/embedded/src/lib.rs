@@ -51,7 +51,7 @@ pub use mutant::mutate;
 pub use open::{
     DATA_FORMAT, archive_names, archive_place, begin_cluster, begin_restore, check_database, check_embedded, holds_store, identify,
     last_record, last_write, open_cluster, open_cluster_with_timeout, open_embedded, open_embedded_on, open_engine, open_memory,
-    open_memory_engine, open_memory_within, read_position, recover_cluster, restore_embedded, trims_at_once,
+    open_memory_engine, open_memory_within, read_position, recover_cluster, restore_embedded, restore_point, trims_at_once,
 };
 pub use tables::{ReadMode, Span, Table, Tables};
 pub use write_back::write_set::WriteSet;

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use kvstore_storage::{BackupDir, BackupError, Budget, Clock, EngineError, OpenError, Position, Store};
+use kvstore_storage::{BackupDir, BackupError, Budget, Clock, EngineError, OpenError, Position, RestorePoint, Store};
 use kvstore_types::{FeedCursor, Revision, Timestamp};
 
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     config::EmbeddedConfig,
     data_dir::{
         self, Restored, Tokens,
-        identity::{Lineage, Owner, check_identity, cluster_name},
+        identity::{Lineage, Owner, check_identity, cluster_name, restored_at},
     },
     durable::{DurableEngine, LogOf, read_only},
     engine::Engine,
@@ -273,6 +273,15 @@ pub fn archive_names(data_dir: &Path) -> Vec<String> {
 pub fn last_record(data_dir: &Path) -> Option<(RecordId, Revision)> {
     check_identity(data_dir, &std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?, Some(Owner::Node)).ok()?;
     read_only::last_record::<RocksTables>(data_dir)
+}
+
+/// The record and revision to which a store was restored from an archive, and the history that the restore left behind. Blocks.
+#[must_use]
+pub fn restore_point(data_dir: &Path) -> Option<RestorePoint> {
+    let text = std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?;
+    let (lineage, mut point) = (Lineage::parse(&text), RestorePoint::default());
+    (point.record, point.position.revision, point.abandoned) = (lineage.continued?, restored_at(&text)?, lineage.abandoned);
+    Some(point)
 }
 
 /// The place in which the store of a data directory is archived. Blocks.

@@ -52,10 +52,10 @@ pub(super) async fn rescan(context: &Context, store: &Arc<str>, retention: Reten
     Ok(())
 }
 
-/// What a scan shows about the histories of other servers.
+/// The state of the other histories in the archive.
 pub(super) struct Findings {
-    /// Writes that this store lacks, each with the last object of their history and whether another server wrote it concurrently.
-    missing: Vec<(MissingWrites, Object, bool)>,
+    /// Writes that this store lacks, each with the last object of their history.
+    missing: Vec<(MissingWrites, Object)>,
     /// The deliberately abandoned histories that still exist.
     abandoned: Vec<RecordId>,
 }
@@ -69,8 +69,7 @@ impl Findings {
         let own = histories.iter().find(|history| history.contains(record));
         let (ancestry, mut missing) = (Ancestry { history: own, record: record.number, abandoned: &abandoned }, Vec::new());
         for other in histories.iter().filter(|history| history.end.last != record && !context.is_local(history.end.last)) {
-            let is_concurrent = own.is_some_and(|own| own.id() != other.id() && own.is_beside(other));
-            missing.extend(ancestry.lacks(&context.archive, other).await?.map(|writes| (writes, other.end.clone(), is_concurrent)));
+            missing.extend(ancestry.lacks(&context.archive, other).await?.map(|writes| (writes, other.end.clone())));
         }
         Ok(Self { missing, abandoned })
     }
@@ -105,27 +104,22 @@ impl Findings {
             );
             format!("some earlier moments can't be restored: {loss}; no rule of the bucket may delete by age")
         });
-        let descriptions: Vec<_> =
-            self.missing.iter().map(|(writes, _, is_concurrent)| describe(context, writes, *is_concurrent)).collect();
+        let descriptions: Vec<_> = self.missing.iter().map(|(writes, _)| describe(context, writes)).collect();
         let problem = Some(descriptions.join("; ")).filter(|problem| !problem.is_empty());
         if let Some(problem) = problem.as_ref().filter(|_| problem != status.missing_writes) {
             tracing::error!(problem, "the archive contains acknowledged writes that this server does not have");
         }
         status.missing_writes = problem;
-        let diverged = self.missing.iter().map(|(_, end, _)| end.to_string()).collect();
+        let diverged = self.missing.iter().map(|(_, end)| end.to_string()).collect();
         Expected::of(scan, store, own.map(|own| (own, bases.last().copied())), record, diverged)
     }
 }
 
-fn describe(context: &Context, writes: &MissingWrites, is_concurrent: bool) -> String {
+fn describe(context: &Context, writes: &MissingWrites) -> String {
     let (location, history) = (shell_word(context.archive.place()), writes.history);
-    let cause = if is_concurrent {
-        format!("It appears that another server writes history {history} to the same location, so stop one of the two first")
-    } else {
-        "Either this data directory is stale, or another server has written to the same location".into()
-    };
     format!(
-        "the archive contains writes that this server does not have: {writes}. {cause}. To recover the writes, run \
+        "the archive contains writes that this server does not have: {writes}. This data directory is stale, or a second server has used \
+         the same location. If another server writes history {history}, stop it first. To recover the writes, run \
          `kvstore restore {location} --history {history} --data-dir NEW_DIR`. Until you run \
          `kvstore archive discard {location} --history {history}`, nothing is deleted from the archive"
     )

@@ -21,12 +21,20 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use kvstore_storage::{ArchiveControl, ArchiveHealth, ArchiveRole, ArchiveSource};
 use tokio::{runtime::Handle, sync::oneshot, time::timeout};
 use tokio_util::sync::DropGuard;
 
 pub use self::context::ArchiverOptions;
-use self::{context::Context, follow::follow, resume::resume, schedule::keep_snapshots, status::Status, verify::keep_verifying};
+use self::{
+    context::Context,
+    follow::follow,
+    resume::resume,
+    schedule::keep_snapshots,
+    status::Status,
+    verify::{keep_verifying, verify_before_exit},
+};
 use crate::{
     archive::{Archive, LABEL},
     error::ArchiveError,
@@ -185,7 +193,7 @@ async fn session(context: &Arc<Context>, store: Arc<str>) -> SessionEnd {
     let work = async {
         let cursor = cancel.run_until_cancelled(resume(context, &store)).await?;
         let log = async {
-            let finished = cancel.run_until_cancelled(follow(context, &store, cursor)).await;
+            let finished = cancel.run_until_cancelled(follow(context, &store, cursor).then(|()| verify_before_exit(context, &store))).await;
             cancel.cancel();
             finished
         };

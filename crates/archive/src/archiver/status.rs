@@ -21,7 +21,7 @@ const LAST_SNAPSHOT: &str = "kvstore_archive_last_snapshot_timestamp_seconds";
 const PROBLEM_KINDS: [&str; 8] =
     ["upload", "snapshot", "verification", "slow", "no_snapshot", "objects_lost", "missing_writes", "retention"];
 const DELETED: &str = "objects that a restore needs were deleted from the archive, so earlier points in time may be lost. A new snapshot \
-    replaces them. Remove the lifecycle rule or job that deleted them";
+    replaces them. Remove the lifecycle rule or job that deleted them. For a directory, check that it is mounted";
 
 #[derive(Default)]
 pub(super) struct Status {

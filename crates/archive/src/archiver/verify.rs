@@ -3,7 +3,10 @@
 //! A verification compares the archive with the last scan, using at most three listings of one page and a few HEAD requests. If anything
 //! differs, a full scan determines what happened. This task runs alongside snapshots, because a snapshot can take a long time.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use kvstore_storage::ArchiveRole;
@@ -18,7 +21,7 @@ use crate::{
     archive::LABEL,
     error::ArchiveError,
     history::minus,
-    limits::{OVERLAP_WINDOW, SCAN_INTERVAL_MAX, VERIFY_EVERY_UPLOADS, VERIFY_INTERVAL, VERIFY_INTERVAL_IDLE},
+    limits::{FINAL_VERIFICATION_MAX, OVERLAP_WINDOW, SCAN_INTERVAL_MAX, VERIFY_EVERY_UPLOADS, VERIFY_INTERVAL, VERIFY_INTERVAL_IDLE},
 };
 
 /// How the archive differs from the last scan, in ascending order of urgency.
@@ -61,12 +64,7 @@ pub(super) async fn keep_verifying(context: &Context, store: &Arc<str>) {
                     rescan(context, store, Retention::Skip).await?;
                     (scanned_at, scan_wait) = (now, (scan_wait * 2).clamp(busy_interval, SCAN_INTERVAL_MAX));
                 }
-                Change::ObjectMissing => rescan(context, store, Retention::Skip).await?,
-                Change::LabelMissing => {
-                    context.status.lock().report_deletion();
-                    rescan(context, store, Retention::Skip).await?;
-                    context.archive.put(LABEL.into(), Bytes::new()).await?;
-                }
+                change @ (Change::ObjectMissing | Change::LabelMissing) => assess_loss(context, store, change).await?,
             }
             Ok::<(), ArchiveError>(())
         };
@@ -83,6 +81,29 @@ pub(super) async fn keep_verifying(context: &Context, store: &Arc<str>) {
         }
         context.status.lock().verification_problem = problem;
     }
+}
+
+/// Verifies the archive after the last upload of a shutdown, because an operator may remove the data directory after a successful exit.
+/// If objects are missing, this waits for the snapshot that replaces them. An archive that cannot be reached now counts as intact.
+pub(super) async fn verify_before_exit(context: &Context, store: &Arc<str>) {
+    let compared = tokio::time::timeout(FINAL_VERIFICATION_MAX, compare(context, store, true)).await;
+    let Ok(Ok(change @ (Change::ObjectMissing | Change::LabelMissing))) = compared else { return };
+    // The shutdown must report a failure unless the scan or a new snapshot proves that the latest state can be restored.
+    context.status.lock().baseless_since.get_or_insert_with(Instant::now);
+    if let Err(error) = assess_loss(context, store, change).await {
+        context.status.lock().verification_problem = Some(error.to_string());
+    }
+    while context.status.lock().baseless_since.is_some() {
+        context.tick().await;
+    }
+}
+
+async fn assess_loss(context: &Context, store: &Arc<str>, change: Change) -> Result<(), ArchiveError> {
+    if change == Change::LabelMissing {
+        context.status.lock().report_deletion();
+    }
+    rescan(context, store, Retention::Skip).await?;
+    if change == Change::LabelMissing { context.archive.put(LABEL.into(), Bytes::new()).await } else { Ok(()) }
 }
 
 /// Without `is_complete`, this only looks for other writers and for discarded histories.

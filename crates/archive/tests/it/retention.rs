@@ -211,7 +211,7 @@ async fn a_short_life(rig: &Rig, name: &str) -> usize {
     let (known, node) = (rig.storage.paths("/snapshots/"), rig.start(name).await);
     node.put("k", name.to_owned()).await;
     until("a snapshot", || rig.storage.paths("/snapshots/").iter().any(|path| !known.contains(path))).await;
-    // This gives the scan after the snapshot time to finish. If a loaded machine cuts it short, the next life deletes what it left.
+    // This gives the scan after the snapshot time to finish. If a loaded machine interrupts it, the next life deletes what it left.
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(node.stop(DEADLINE).await);
     rig.storage.take_requests().len()
@@ -260,7 +260,7 @@ async fn failed_deletions_are_reported_and_retried_with_a_long_wait() {
         a_day(&rig, &node).await;
     }
     node.reports("the storage refuses").await;
-    // The clock stands still from here on, so no retry is due. A loaded machine can hide a bug during these waits but cannot fail the test.
+    // The clock no longer advances, so no retry is due. A loaded machine can hide a bug during these waits but cannot fail the test.
     tokio::time::sleep(Duration::from_secs(1)).await;
     rig.storage.take_requests();
     tokio::time::sleep(Duration::from_secs(2)).await;

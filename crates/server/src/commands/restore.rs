@@ -13,7 +13,7 @@ use clap::Args;
 use indicatif::HumanBytes;
 use kvstore_archive::{ArchiveError, HistoryId, Moment, Wanted, is_archive, shell_word, time_text, writes_after};
 use kvstore_embedded::{
-    ArchiveRestore, Restored, Tables, Tokens, archive_names, begin_restore, holds_store, last_record, restore_embedded,
+    ArchiveRestore, Restored, Tables, Tokens, archive_names, begin_restore, holds_store, last_record, restore_embedded, restore_point,
 };
 use kvstore_objects::Place;
 use kvstore_service::count_tokens;
@@ -65,7 +65,7 @@ pub(super) struct Restore {
     #[arg(long, value_name = "ID")]
     history: Option<HistoryId>,
 
-    /// Do nothing if the data directory already contains a store or the archive is empty, but fail if the archive is ahead of that store
+    /// Do nothing if the data directory already contains a store or the archive is empty, but fail if the archive continues after the store's last write
     #[arg(long)]
     if_new: bool,
 
@@ -117,7 +117,8 @@ impl Restore {
         let dir = self.data_dir.display();
         let end = last_record(&self.data_dir).filter(|_| place.directory().is_none_or(is_archive));
         if let Some((end, store)) = end.zip(archive_names(&self.data_dir).first()) {
-            let comparison = async { anyhow::Ok(writes_after(&archive::to_read(place)?, store, end).await?) };
+            let comparison =
+                async { anyhow::Ok(writes_after(&archive::to_read(place)?, store, end, restore_point(&self.data_dir)).await?) };
             match tokio::time::timeout(STALENESS_CHECK_MAX, comparison).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(missing) => missing.map_or(Ok(()), |missing| {
                     Err(anyhow::anyhow!(
@@ -221,7 +222,10 @@ impl Restore {
             writeln!(io::stdout(), "it belongs to the owner of that directory: start it as that user, or with: systemctl start kvstore")?;
         }
         if archive.is_some() {
-            writeln!(io::stderr(), "note: if the original server is still running, stop it first, or start this copy without --archive")?;
+            writeln!(
+                io::stderr(),
+                "note: use --archive only if this store replaces the original server, which must be stopped. Start a copy without it"
+            )?;
         }
         Ok(Exit::Ok)
     }

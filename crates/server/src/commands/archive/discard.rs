@@ -48,6 +48,10 @@ impl Discard {
             None => "contains no writes that the other histories lack".into(),
         };
         let summary = format!("history {history} {writes}, and its last upload was at {}", time_text(plan.last_upload));
+        if plan.is_newest {
+            let check = "Check that the server's health reports this history as missing_writes";
+            writeln!(io::stderr(), "warning: history {history} was written last, so it may belong to the running server. {check}")?;
+        }
         if !self.yes && !confirm(&format!("{summary}. Delete it permanently?"), &format!("{summary}; add --yes to delete it permanently"))?
         {
             writeln!(io::stdout(), "nothing was deleted")?;

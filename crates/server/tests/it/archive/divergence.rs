@@ -57,14 +57,18 @@ fn restore_if_new_fails_on_a_stale_volume_but_not_on_an_unavailable_archive() {
     put(&server, "k", "1");
     server.stop();
     site.copy("data", "stale");
+    expect_exit(&site.restore("never-served", &[]), 0);
+    expect_exit(&site.restore("never-served", &["--if-new"]), 0);
     let server = site.serve("data");
     put(&server, "k", "2");
     server.stop();
 
     says(&expect_exit(&site.restore("data", &["--if-new"]), 0), &["has a store"]);
-    let output = site.restore("stale", &["--if-new"]);
-    expect_exit(&output, 2);
-    says(&text(&output.stderr), &["is stale", "revisions 2 to 2"]);
+    for stale in ["stale", "never-served"] {
+        let output = site.restore(stale, &["--if-new"]);
+        expect_exit(&output, 2);
+        says(&text(&output.stderr), &["is stale", "revisions 2 to 2"]);
+    }
     let mut unavailable = kvstore(&["restore", "s3://bucket/path", "--data-dir", &site.path("stale"), "--if-new"]);
     let endpoint = format!("http://127.0.0.1:{}", kvstore_testkit::free_port().expect("a port"));
     unavailable.env("AWS_ENDPOINT_URL", endpoint).env("AWS_EC2_METADATA_DISABLED", "true");

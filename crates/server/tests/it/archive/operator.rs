@@ -4,7 +4,7 @@ use std::{fs, path::Path, process::Output};
 
 use serde_json::Value;
 
-use super::{Site, caught_up, entries, problem_with, put, says};
+use super::{DRAIN_MS, Site, caught_up, entries, problem_with, put, says};
 use crate::running::{Server, expect_exit, kvstore, run, text};
 
 fn status(site: &Site, arguments: &[&str]) -> Output {
@@ -33,6 +33,7 @@ fn a_requested_snapshot_repairs_an_archive_with_a_corrupt_log_object() {
 
     says(&expect_exit(&server.client(&["archive", "snapshot"], b""), 0), &["is in the archive"]);
     assert_eq!(site.restored(&[]), entries(&server));
+    says(&site.check(4), &["affects only earlier points in time"]);
     expect_exit(&drill(&site, &[]), 0);
 }
 
@@ -83,4 +84,19 @@ fn deleted_files_or_log_objects_are_noticed_and_replaced_under_writes() {
         caught_up(&server);
         assert_eq!(site.restored(&[]), entries(&server), "after deleting {folder}");
     }
+}
+
+#[test]
+fn a_shutdown_replaces_objects_that_were_deleted_since_the_last_verification() {
+    let site = Site::new();
+    // With this interval, no periodic verification runs during the first 40 seconds.
+    let server =
+        Server::start(Path::new(&site.path("data")), &["--archive", &site.place(), "--archive-every", "1h", "--drain-ms", DRAIN_MS]);
+    caught_up(&server);
+    expect_exit(&server.client(&["archive", "snapshot"], b""), 0);
+    put(&server, "k", "v");
+    let last = entries(&server);
+    site.objects("files").iter().for_each(|object| drop(fs::remove_file(object)));
+    server.stop();
+    assert_eq!(site.restored(&[]), last);
 }
