@@ -55,7 +55,7 @@ const MUTANTS: [Mutant; 20] = [
     mutant("reads-without-a-barrier", &[LeaderIsolated, NodePaused], ""),
     mutant("resumes-without-its-vote", &[AllKilled, MajorityKilled], ""),
     mutant("listeners-sleep-through-a-copy", &[ListenerLeftBehind], "without a 410"),
-    mutant("starts-with-a-hole", &[TablesPutBack], "starts with a hole"),
+    mutant("starts-with-a-hole", &[TablesPutBack], "a hole is not reported as damage"),
     mutant("takes-back-a-reverted-log", &[DirectoryPutBack], "serves though its log went back"),
     mutant("recovers-without-a-skip", &[MajorityLost], "a revision is given twice"),
     mutant("recover-cannot-be-repeated", &[MajorityLost], "can't be repeated"),
