@@ -36,7 +36,8 @@ trap finish EXIT
 export KVSTORE_TOKEN=schemathesis
 # The first look may come before the server's process has made it.
 touch "$work/server.log"
-"$target/debug/kvstore" serve --listen 127.0.0.1:0 --data-dir "$work/data" 2>"$work/server.log" &
+mkdir "$work/archive"
+"$target/debug/kvstore" serve --listen 127.0.0.1:0 --data-dir "$work/data" --archive "$work/archive" 2>"$work/server.log" &
 server=$!
 url=
 for _ in $(seq 1 300); do

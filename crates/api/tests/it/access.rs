@@ -87,6 +87,7 @@ const TABLE: &[(&str, &str, &str, &str, Needs)] = &[
     ("HEAD /kv-store/v1/cluster/members/", "/cluster/members/", "", "", Needs::Admin),
     ("POST /kv-store/v1/cluster/members/", "/cluster/members/", "", r#"{"url":"http://127.0.0.1:1"}"#, Needs::Admin),
     ("POST /kv-store/v1/cluster/leader/", "/cluster/leader/", "", r#"{"id":"0000000000000001"}"#, Needs::Admin),
+    ("POST /kv-store/v1/archive/snapshot/", "/archive/snapshot/", "", "", Needs::Admin),
     ("DELETE /kv-store/v1/cluster/members/{id}/", "/cluster/members/0000000000000001/", "", "", Needs::Admin),
     ("GET /kv-store/v1/tokens/", "/tokens/", "", "", Needs::Admin),
     ("HEAD /kv-store/v1/tokens/", "/tokens/", "", "", Needs::Admin),

@@ -17,13 +17,14 @@ async fn an_idle_store_notices_an_emptied_archive_within_an_hour() {
     let node = rig.start("data").await;
     node.put("k", "v").await;
     node.caught_up().await;
-    for _ in 0..2 {
+    rig.storage.take_requests();
+    for _ in 0..5 {
         rig.clock.advance(HOUR);
-        rig.storage.take_requests();
+        // Many polling intervals pass. A loaded machine can hide a bug during this wait but cannot fail the test.
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
     let requests = rig.storage.take_requests();
-    assert!(requests.len() <= 10, "{requests:?}");
+    assert!(requests.len() <= 5 * 10, "{requests:?}");
 
     for path in rig.storage.paths("") {
         rig.storage.lose(&path).await;

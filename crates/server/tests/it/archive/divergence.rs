@@ -128,6 +128,7 @@ fn a_point_in_time_restore_is_not_reported_even_after_the_next_restore() {
         assert!(output.status.success() && !text(&output.stderr).contains("warning"), "{output:?}");
         let server = site.serve(name);
         put(&server, "k", name);
+        expect_exit(&server.client(&["archive", "snapshot"], b""), 0);
         assert!(!server.stop().contains("ERROR"));
     }
 }

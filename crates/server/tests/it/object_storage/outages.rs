@@ -106,7 +106,7 @@ fn an_emptied_bucket_is_reported_and_receives_a_new_snapshot() {
     let empty = || bucket.names("").iter().for_each(|name| bucket.moto.delete(&bucket.name, name).expect("deleted"));
     let is_repaired = |server: &Server| {
         until_problem(server, "were deleted from the archive");
-        eventually("the archive is complete again", || archive(server, "behind_seconds") == 0 && !bucket.names("/snapshots/").is_empty());
+        eventually("the archive is complete again", || !bucket.names("/snapshots/").is_empty() && archive(server, "behind_seconds") == 0);
         assert_eq!(archive(server, "problem_kinds"), serde_json::json!(["objects_lost"]));
         assert_eq!(bucket.restored_keys(), ["after", "before"]);
     };
