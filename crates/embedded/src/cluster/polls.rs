@@ -44,6 +44,9 @@ impl<E: Replica> Member<E> {
         let (contacts, cluster) = (self.poll_all().await, self.cluster());
         let members = contacts.iter().map(|contact| &contact.node).filter(|node| node.cluster == cluster || cluster == 0);
         self.note_log_ends(members.clone());
+        // Before an election, a node also adopts what the others know, so that its vote requests reveal a rolled-back voter.
+        let reports = members.clone().filter(|node| node.eligibility < Eligibility::Excluded).flat_map(|node| &node.peers);
+        reports.filter(|peer| peer.id != self.id && !self.is_ready()).for_each(|peer| self.log_ends.raise(peer.id, peer.durable));
         let applied = members.filter(|node| node.eligibility < Eligibility::Excluded).map(|node| node.applied);
         self.contacts.end_round(contacts.clone(), applied.fold(self.engine.applied().number, u64::max));
         self.correct_clock();

@@ -56,6 +56,9 @@ async fn a_member_at_a_new_url_is_given_that_as_its_address() {
 async fn an_empty_node_at_the_address_of_a_lost_one_names_the_replacement() {
     let mut rig = Rig::three().await;
     let lost = rig.id(1);
+    // A member that is not known to have stored an entry counts as joining, not as lost.
+    let log_ends = || std::fs::read_to_string(rig.data(0).join("LOG_ENDS")).unwrap_or_default();
+    until("the first node knows that it has data", async || log_ends().contains(&format!("{lost:016x}"))).await;
     rig.stop(1).await;
     rig.empty_directory(1).await;
     rig.start(1).await;
