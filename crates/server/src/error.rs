@@ -5,13 +5,10 @@ use std::io::{ErrorKind, Write};
 use kvstore_archive::ArchiveError;
 use kvstore_client::{ClientError, Fault};
 use kvstore_storage::{BackupError, OpenError};
+use kvstore_transfer::{escape_for_terminal, escape_json};
 use serde::Serialize;
 
-use crate::{
-    exit::Exit,
-    systemd,
-    terminal::escape::{escape_for_terminal, escape_json},
-};
+use crate::{exit::Exit, systemd};
 
 /// What a program tells errors apart by.
 #[derive(Debug, Clone, Serialize)]

@@ -23,10 +23,8 @@ mod span;
 mod systemd;
 mod telemetry;
 mod terminal;
-mod text_encoding;
 mod tls;
 mod token_file;
-mod transfer;
 
 use std::io::Write;
 

@@ -111,7 +111,7 @@ pub(crate) fn explain(error: ClientError) -> anyhow::Error {
     CliError::of(&error, advised(&error))
 }
 
-fn advised(error: &ClientError) -> String {
+pub(crate) fn advised(error: &ClientError) -> String {
     let said = error.to_string();
     let Some(advice) = advice(error) else { return said };
     // A sentence of the server's goes on here; a list of faults does not.

@@ -18,6 +18,7 @@ use clap::Args;
 use indicatif::HumanBytes;
 use kvstore_client::BackupStream;
 use kvstore_storage::{Position, Within, lies_within, publish_backup};
+use kvstore_transfer::{Amount, Items, Total};
 use kvstore_types::{
     backup::{FOLDER, Manifest},
     limits::BACKUP_PIECES_MAX,
@@ -31,7 +32,6 @@ use crate::{
     resources::keep_files_private,
     shutdown::Signals,
     terminal::{
-        amount::{Amount, Items, Total},
         output::{self, OutputArgs},
         progress::{Progress, Shown},
     },

@@ -9,6 +9,7 @@ use std::{
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use kvstore_client::{ClientError, EncodedItems, Fault};
+use kvstore_transfer::{cant_read, decode};
 use kvstore_types::{
     IdempotencyKey,
     limits::{BATCH_ITEMS_MAX, BODY_BYTES_MAX_DEFAULT},
@@ -20,8 +21,6 @@ use crate::{
     client_args::server::{Server, explain_write, parse_idempotency_key},
     exit::Exit,
     terminal::output::{self, OutputArgs},
-    text_encoding::decode,
-    transfer::files::cant_read,
 };
 
 /// Store and delete many keys at once: all of them, or none

@@ -15,6 +15,7 @@ use kvstore_archive::{CheckedArchive, is_archive};
 use kvstore_embedded::{CHECK_MEMORY_MB, check_database, check_embedded};
 use kvstore_objects::Place;
 use kvstore_storage::{BackupDir, CheckObserver, CheckProgress, Checked, Finding, OpenError};
+use kvstore_transfer::{Amount, Items, Total};
 
 use self::report::{Observer, verdict};
 use super::{restore::place_of, wrong_directory};
@@ -24,7 +25,6 @@ use crate::{
     error::Fatal,
     exit::Exit,
     terminal::{
-        amount::{Amount, Items, Total},
         output::{self, OutputArgs},
         progress::{Progress, Shown},
     },

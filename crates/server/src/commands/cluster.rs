@@ -9,6 +9,7 @@ use anyhow::{Context, bail};
 use clap::{Arg, Args, Subcommand};
 use kvstore_client::{Client, ClusterHealth, MemberHealth};
 use kvstore_embedded::EmbeddedConfig;
+use kvstore_transfer::escape;
 
 use crate::{
     banner::reachable,
@@ -16,7 +17,6 @@ use crate::{
     error::Fatal,
     exit::Exit,
     settings::{Given, Settings},
-    terminal::escape::escape,
 };
 
 /// How long `status --check` waits for the members' next answers, and how often it looks.

@@ -3,12 +3,13 @@
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
+use kvstore_transfer::escape;
 use serde_json::json;
 
 use crate::{
     exit::Exit,
     settings::{self, Explained, Given},
-    terminal::{escape::escape, output},
+    terminal::output,
 };
 
 /// What stands for a setting that has no value.

@@ -8,6 +8,7 @@ use std::{
 use anyhow::{bail, ensure};
 use clap::Args;
 use kvstore_client::{Client, DeleteOptions};
+use kvstore_transfer::{Amount, Items, Total};
 use kvstore_types::Key;
 
 use super::get::absent;
@@ -18,7 +19,6 @@ use crate::{
     },
     exit::Exit,
     terminal::{
-        amount::{Amount, Items, Total},
         confirm::confirm,
         output::{self, OutputArgs, counted},
         progress::{Progress, Shown},

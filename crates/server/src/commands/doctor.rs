@@ -18,6 +18,7 @@ mod tls;
 use std::io::{self, Write};
 
 use clap::Args;
+use kvstore_transfer::escape;
 use serde_json::json;
 
 use self::diagnosis::{Diagnosis, Level};
@@ -25,7 +26,7 @@ use self::diagnosis::{Diagnosis, Level};
 use crate::{
     exit::Exit,
     settings::{self, Given, Settings, Storage},
-    terminal::{escape::escape, output},
+    terminal::output,
 };
 
 const HELP: &str = "Exit codes: 0 nothing that keeps a server from serving; 1 at least one problem; 2 wrong usage. Warnings do not count.";

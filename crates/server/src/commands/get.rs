@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
+use kvstore_transfer::{cant_write, escape_lines};
 use kvstore_types::Key;
 
 use crate::{
     client_args::server::{Server, explain, parse_key},
     error::Fatal,
     exit::Exit,
-    terminal::{escape::escape_lines, output},
-    transfer::files::cant_write,
+    terminal::output,
 };
 
 /// Read a value

@@ -4,12 +4,13 @@ use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
 use kvstore_client::ClientError;
+use kvstore_transfer::escape;
 use serde_json::Value;
 
 use crate::{
     client_args::server::{Server, explain},
     exit::Exit,
-    terminal::{escape::escape, output},
+    terminal::output,
 };
 
 /// Ask a node how it is; exits with 1 where it says it is unhealthy

@@ -6,15 +6,13 @@ use anyhow::ensure;
 use clap::Args;
 use comfy_table::{CellAlignment, ColumnConstraint, Row, Width};
 use kvstore_client::{Entry, PageQuery, Pages};
+use kvstore_transfer::{escape, escape_json};
 use kvstore_types::{Key, limits};
 
 use crate::{
     client_args::server::{Server, explain, parse_key},
     exit::Exit,
-    terminal::{
-        escape::{escape, escape_json},
-        output::{self, Form},
-    },
+    terminal::output::{self, Form},
 };
 
 /// Entries in a table, unless --limit says otherwise: what a person looks at.

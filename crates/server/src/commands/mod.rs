@@ -22,6 +22,7 @@ mod put;
 mod restore;
 mod serve;
 mod token;
+mod transfer_frontend;
 mod version;
 mod watch;
 mod wrong_directory;

@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Args;
 use kvstore_client::{Entry, PutOptions};
+use kvstore_transfer::cant_read;
 use kvstore_types::{Expiry, Key, MediaType, Ttl, limits};
 
 use crate::{
@@ -19,7 +20,6 @@ use crate::{
     exit::Exit,
     span::parse_seconds,
     terminal::output::{self, OutputArgs},
-    transfer::files::cant_read,
 };
 
 /// Store a value

@@ -18,6 +18,7 @@ use kvstore_embedded::{
 use kvstore_objects::Place;
 use kvstore_service::count_tokens;
 use kvstore_storage::{BackupDir, Clock as _, SystemClock};
+use kvstore_transfer::{Amount, Items, Total, escape_for_terminal};
 use rustix::process::geteuid;
 use serde_json::json;
 
@@ -29,8 +30,6 @@ use crate::{
     exit::Exit,
     resources::keep_files_private,
     terminal::{
-        amount::{Amount, Items, Total},
-        escape::escape_for_terminal,
         output::{self, OutputArgs, counted},
         progress::{Progress, Shown},
     },

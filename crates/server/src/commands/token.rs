@@ -4,11 +4,11 @@ use std::io::{self, Write};
 
 use clap::{Args, Subcommand, ValueEnum};
 use kvstore_client::{Grant, NewToken};
+use kvstore_transfer::escape;
 
 use crate::{
     client_args::server::{Server, explain},
     exit::Exit,
-    terminal::escape::escape,
 };
 
 /// Make, list and revoke tokens

@@ -4,16 +4,14 @@ use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
 use kvstore_client::{Change, Retries};
+use kvstore_transfer::{escape, escape_json};
 use kvstore_types::{Key, Revision};
 
 use crate::{
     client_args::server::{Server, explain},
     error::CliError,
     exit::Exit,
-    terminal::{
-        escape::{escape, escape_json},
-        output,
-    },
+    terminal::output,
 };
 
 /// Print every change as it is made, until it is stopped

@@ -11,10 +11,10 @@ use figment::{
     providers::{Format, Toml},
     value::{Dict, Value},
 };
+use kvstore_transfer::decode;
 use serde_json::Value as Written;
 
 use super::Settings;
-use crate::text_encoding::decode;
 
 /// Reads the settings that a file gives.
 ///

@@ -1,8 +1,6 @@
 //! What is shown: output in each of its forms, escaped for a terminal, and progress.
 
-pub(crate) mod amount;
 pub(crate) mod bar;
 pub(crate) mod confirm;
-pub(crate) mod escape;
 pub(crate) mod output;
 pub(crate) mod progress;

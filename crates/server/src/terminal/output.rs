@@ -7,10 +7,10 @@ use std::{
 
 use clap::{Args, ValueEnum};
 use comfy_table::{ContentArrangement, LineStyle, Table, TableStyle};
+use kvstore_transfer::escape_json;
+pub(crate) use kvstore_transfer::{counted, entries, shorten};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
-
-use super::escape::escape_json;
 
 /// Columns that a table takes at least: a terminal that does not know its width says 0.
 const TABLE_COLUMNS_MIN: u16 = 80;
@@ -66,16 +66,6 @@ pub(crate) fn table(header: &[&str]) -> Table {
     table
 }
 
-/// A number with the word for what it counts.
-pub(crate) fn counted(number: u64, one: &str, many: &str) -> String {
-    format!("{number} {}", if number == 1 { one } else { many })
-}
-
-/// Entries, counted.
-pub(crate) fn entries(number: u64) -> String {
-    counted(number, "entry", "entries")
-}
-
 /// Waits until nobody reads stdout any more. Of a pipe that can be found out without writing.
 pub(crate) async fn closed() -> io::Error {
     loop {
@@ -110,23 +100,4 @@ fn print_json(text: String) -> anyhow::Result<()> {
     let mut text = if to_terminal() { escape_json(&text) } else { text };
     text.push('\n');
     Ok(print(text.as_bytes())?)
-}
-
-/// The first characters of a text, with a mark where more follows.
-pub(crate) fn shorten(text: &str, chars_max: usize) -> String {
-    match text.char_indices().nth(chars_max) {
-        None => text.to_owned(),
-        Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_shortened_text_says_so() {
-        assert_eq!(shorten("éab", 2), "éa…");
-        assert_eq!(shorten("éa", 2), "éa");
-    }
 }

@@ -7,13 +7,10 @@ use std::{
 
 use clap::ValueEnum;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
+use kvstore_transfer::{Amount, Items, Total, escape_for_terminal, escape_json};
 use serde::Serialize;
 
-use super::{
-    amount::{Amount, Items, Total},
-    bar,
-    escape::{escape_for_terminal, escape_json},
-};
+use super::bar;
 
 /// Between two lines for a program.
 const LINE_EVERY: Duration = Duration::from_secs(1);

@@ -25,6 +25,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kvstore-api", &["kvstore-net", "kvstore-service", "kvstore-types"]),
     ("kvstore-resp", &["kvstore-net", "kvstore-service", "kvstore-types"]),
     ("kvstore-client", &["kvstore-tls", "kvstore-types"]),
+    ("kvstore-transfer", &["kvstore-client", "kvstore-storage", "kvstore-tls", "kvstore-types"]),
     (
         "kvstore",
         &[
@@ -38,6 +39,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kvstore-service",
             "kvstore-storage",
             "kvstore-tls",
+            "kvstore-transfer",
             "kvstore-types",
         ],
     ),

@@ -5,16 +5,14 @@ use std::io::{self, Write as _};
 use clap::Args;
 use kvstore_archive::{HistoryOverview, Span, overview, time_text};
 use kvstore_objects::Place;
+use kvstore_transfer::escape_for_terminal;
 use serde_json::{Value, json};
 
 use crate::{
     archive,
     error::Fatal,
     exit::Exit,
-    terminal::{
-        escape::escape_for_terminal,
-        output::{self, OutputArgs, counted},
-    },
+    terminal::output::{self, OutputArgs, counted},
 };
 
 /// List the histories of an archive and the time ranges that you can restore

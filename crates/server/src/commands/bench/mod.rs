@@ -21,6 +21,7 @@ use std::{
 use anyhow::{Context, bail};
 use clap::Args;
 use kvstore_client::Client;
+use kvstore_transfer::escape_for_terminal;
 use kvstore_types::limits::VALUE_BYTES_MAX_DEFAULT;
 use tokio_util::sync::CancellationToken;
 
@@ -40,7 +41,6 @@ use crate::{
     shutdown::Signals,
     terminal::{
         bar,
-        escape::escape_for_terminal,
         output::{self, OutputArgs},
     },
 };

@@ -12,16 +12,14 @@ use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use kvstore_client::{BatchItem, Client, ClientError, DeleteOptions, PageQuery};
+use kvstore_transfer::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
 use kvstore_types::{Key, limits::PAGE_ENTRIES_MAX};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::distribution::scatter;
-use crate::{
-    client_args::server::explain,
-    limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX},
-};
+use crate::client_args::server::explain;
 
 /// What follows the prefix in a key.
 const NAME: &str = "user";

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use indicatif::HumanCount;
+use kvstore_transfer::escape_for_terminal;
 use serde::Serialize;
 
 use super::{
@@ -11,7 +12,6 @@ use super::{
     tally::{Lane, Outcome},
     workload::Workload,
 };
-use crate::terminal::escape::escape_for_terminal;
 
 /// Columns of the longest bar of the histogram.
 const BAR_COLUMNS: u64 = 40;

@@ -11,20 +11,12 @@ use kvstore_archive::{Wanted, time_text};
 use kvstore_embedded::{Tokens, check_embedded};
 use kvstore_objects::Place;
 use kvstore_storage::{CheckObserver as _, Checked, Clock as _, Finding, SystemClock};
+use kvstore_transfer::{Amount, Items, Total};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::report::{Observer, verdict};
-use crate::{
-    commands::restore::download,
-    error::Fatal,
-    exit::Exit,
-    resources::keep_files_private,
-    terminal::{
-        amount::{Amount, Items, Total},
-        output,
-    },
-};
+use crate::{commands::restore::download, error::Fatal, exit::Exit, resources::keep_files_private, terminal::output};
 
 pub(super) async fn run(location: &Place, parent: Option<&Path>, mut observer: Observer, started: Instant) -> anyhow::Result<Exit> {
     keep_files_private();

@@ -6,12 +6,9 @@ use std::{
 };
 
 use kvstore_storage::{CheckObserver, CheckProgress, Finding};
+use kvstore_transfer::{Amount, Total, escape};
 
-use crate::terminal::{
-    amount::{Amount, Total},
-    escape::escape,
-    progress::Progress,
-};
+use crate::terminal::progress::Progress;
 
 /// Prints what is found when it is found.
 pub(super) struct Observer {

@@ -2,7 +2,7 @@
 
 use std::{fmt, fs, os::unix::fs::MetadataExt, path::Path};
 
-use crate::terminal::escape::escape;
+use kvstore_transfer::escape;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Process {

@@ -1,8 +1,9 @@
 //! The options that make documents of rows: of a table, or of the JSON that another database exports.
 
 use clap::Args;
+use kvstore_transfer::RowOptions;
 
-use crate::transfer::table::DialectArgs;
+use crate::client_args::transfer::DialectArgs;
 
 #[derive(Debug, Clone, Args)]
 pub(super) struct RowArgs {
@@ -22,13 +23,8 @@ pub(super) struct RowArgs {
     pub(super) dialect: DialectArgs,
 }
 
-impl RowArgs {
-    pub(super) fn prefix(&self) -> &str {
-        self.prefix.as_deref().unwrap_or_default()
-    }
-
-    /// Whether an option is given that means something for tables alone.
-    pub(super) fn is_for_table(&self) -> bool {
-        !self.numbers.is_empty() || self.dialect != DialectArgs::default()
+impl From<&RowArgs> for RowOptions {
+    fn from(args: &RowArgs) -> Self {
+        Self { key: args.key.clone(), prefix: args.prefix.clone(), numbers: args.numbers.clone(), dialect: args.dialect.into() }
     }
 }

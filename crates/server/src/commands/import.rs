@@ -1,0 +1,195 @@
+//! `kvstore import`: parses the options, runs the import with `kvstore_transfer`, and prints the result.
+
+mod row_args;
+
+use std::{
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, ValueEnum};
+use kvstore_transfer::{Ending, ImportFormat, Imported, Totals};
+
+use self::row_args::RowArgs;
+use super::transfer_frontend::{TerminalFrontend, explain_transfer};
+use crate::{
+    client_args::{
+        server::{Server, check},
+        transfer::RetryArgs,
+    },
+    error::{CliError, Fatal},
+    exit::Exit,
+    terminal::{
+        output::{self, OutputArgs},
+        progress::Shown,
+    },
+};
+
+/// Store entries from JSON, from a table, or as `export` writes them
+///
+/// Each line is an object with "key" and "value", and may have "encoding": "base64", and "ttl" in seconds or "expires_at". Of two
+/// lines with the same key, the later one wins. What is compressed with gzip or zstd is decompressed, by its name or its first bytes.
+/// A table has the columns key and value; of any other, --key makes a document of each row.
+/// Each entry that can't be stored is shown and counted, and ends in exit code 2, unless --skip-invalid is given.
+#[derive(Debug, Args)]
+pub(super) struct Import {
+    /// The file; `-` reads from stdin
+    #[arg(required_unless_present = "from_redis")]
+    file: Option<PathBuf>,
+
+    /// How the file is written [default: recognised by its content]
+    #[arg(long, value_name = "FORMAT")]
+    format: Option<Format>,
+
+    #[command(flatten)]
+    rows: RowArgs,
+
+    /// Store text that is a JSON document as JSON
+    #[arg(long = "json")]
+    finds_documents: bool,
+
+    /// Take the strings of a Redis, with their times to live, instead of a file; for rediss://, certificates in --ca-file are trusted too
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "with_metadata"])]
+    from_redis: Option<String>,
+
+    /// Restore version, revision and times as `export --with-metadata` wrote them, into an empty store
+    #[arg(long)]
+    with_metadata: bool,
+
+    /// Go on where an import of this input broke off, from its state file
+    #[arg(long)]
+    resume: bool,
+
+    /// Keep the state in this file [default: the input's name with .import-state; none for stdin]
+    #[arg(long, value_name = "FILE")]
+    state: Option<PathBuf>,
+
+    /// Check every line, and store nothing
+    #[arg(long, conflicts_with_all = ["resume", "state"])]
+    dry_run: bool,
+
+    /// Pass over what can't be stored, and exit with 0
+    #[arg(long)]
+    skip_invalid: bool,
+
+    /// How progress is shown on stderr
+    #[arg(long, value_name = "FORM", default_value = "auto")]
+    progress: Shown,
+
+    #[command(flatten)]
+    answer: OutputArgs,
+
+    #[command(flatten)]
+    patience: RetryArgs,
+
+    #[command(flatten)]
+    server: Server,
+}
+
+/// How a file of entries is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Format {
+    /// Lines of JSON, as `kvstore export` writes them, or an array of such items
+    Ndjson,
+    /// The JSON of `etcdctl get --prefix "" -w json`
+    Etcd,
+    /// The JSON of `consul kv export`
+    Consul,
+    /// One JSON object of keys and their values
+    Map,
+    /// A table with a header
+    Csv,
+}
+
+impl Import {
+    pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        let (import, frontend) = (self.options(), TerminalFrontend(self.progress));
+        let source = import.open()?;
+        if self.dry_run {
+            return report_dry_run(import.dry_run(source, &frontend).await?, &self.answer);
+        }
+        let client = self.server.client()?;
+        check(&client).await?;
+        self.conclude(import.run(source, client, &frontend).await?)
+    }
+
+    fn options(&self) -> kvstore_transfer::Import {
+        kvstore_transfer::Import {
+            file: self.file.clone(),
+            format: self.format.map(|format| match format {
+                Format::Ndjson => ImportFormat::Ndjson,
+                Format::Etcd => ImportFormat::Etcd,
+                Format::Consul => ImportFormat::Consul,
+                Format::Map => ImportFormat::Map,
+                Format::Csv => ImportFormat::Csv,
+            }),
+            rows: (&self.rows).into(),
+            finds_documents: self.finds_documents,
+            from_redis: self.from_redis.clone(),
+            ca_file: self.server.ca_file().map(Path::to_owned),
+            with_metadata: self.with_metadata,
+            resume: self.resume,
+            state: self.state.clone(),
+            skip_invalid: self.skip_invalid,
+            retry_for: self.patience.duration(),
+        }
+    }
+
+    fn conclude(&self, Imported { ending, reached, can_resume }: Imported) -> anyhow::Result<Exit> {
+        let stored = reached.entries;
+        let again = if can_resume { "go on with the same command with --resume" } else { "importing again is safe" };
+        let stopped = |error| CliError::again(&error, format!("{error:#}; the import stopped, {} stored; {again}", are(stored)));
+        match ending.map_err(explain_transfer).map_err(stopped)? {
+            Ending::Done(totals) => {
+                if self.answer.is_json() {
+                    let Totals { lines, entries, skipped, expired } = totals;
+                    let document = serde_json::json!({"lines": lines, "entries": entries, "skipped": skipped, "expired": expired});
+                    output::print_line(&document)?;
+                } else {
+                    writeln!(io::stdout(), "{}", summary(&totals))?;
+                }
+                if totals.skipped == 0 || self.skip_invalid {
+                    return Ok(Exit::Ok);
+                }
+                writeln!(io::stderr(), "not all of the input could be stored; with --skip-invalid that is no error")?;
+                Ok(Exit::Error)
+            }
+            Ending::Interrupted(totals) => {
+                let said = format!("interrupted; {} stored; {again}", are(totals.entries));
+                if self.answer.is_json() {
+                    return Err(Fatal::new(Exit::Killed, said).into());
+                }
+                writeln!(io::stderr(), "{said}")?;
+                Ok(Exit::Killed)
+            }
+        }
+    }
+}
+
+/// So many entries are.
+fn are(entries: u64) -> String {
+    output::counted(entries, "entry is", "entries are")
+}
+
+/// What was done, in a line.
+fn summary(totals: &Totals) -> String {
+    let mut text = format!("{} stored", output::entries(totals.entries));
+    if totals.skipped > 0 {
+        text.push_str(&format!(", {} skipped", totals.skipped));
+    }
+    if totals.expired > 0 {
+        text.push_str(&format!(", {} had expired", totals.expired));
+    }
+    text
+}
+
+/// Prints the totals of a dry run. The exit code is 2 if any entry was invalid.
+fn report_dry_run(Totals { lines, entries, skipped, expired }: Totals, answer: &OutputArgs) -> anyhow::Result<Exit> {
+    if answer.is_json() {
+        let document = serde_json::json!({"lines": lines, "entries": entries, "skipped": skipped, "expired": expired, "dry_run": true});
+        output::print_line(&document)?;
+    } else {
+        writeln!(io::stdout(), "{lines} read: {entries} would be stored, {expired} had expired, {skipped} can't be stored")?;
+    }
+    Ok(if skipped == 0 { Exit::Ok } else { Exit::Error })
+}

@@ -1,0 +1,53 @@
+//! `Columns`: the names of the members that the documents of a range have, in the order in which they first occur.
+
+use foldhash::HashMap;
+use kvstore_client::RawPage;
+
+use super::line::{Content, Line};
+use crate::{
+    json::Members,
+    limits::{EXPORT_COLUMN_NAME_BYTES_MAX, EXPORT_COLUMNS_MAX},
+};
+
+#[derive(Default)]
+pub(super) struct Columns {
+    names: Vec<String>,
+    positions: HashMap<String, usize>,
+}
+
+impl Columns {
+    pub(super) fn of(names: Vec<String>) -> Self {
+        let positions = names.iter().cloned().zip(0..).collect();
+        Self { names, positions }
+    }
+
+    /// Adds the members of a page's documents.
+    pub(super) fn survey(mut self, page: &RawPage) -> anyhow::Result<Self> {
+        let mut line = Vec::new();
+        for value in page.values()?.iter() {
+            line.clear();
+            value.write(&mut line);
+            let Content::Document(document) = Line::parse(&line)?.content else { continue };
+            for (name, _) in Members::of(&document).unwrap_or_default().0 {
+                if self.names.len() < EXPORT_COLUMNS_MAX && !self.positions.contains_key(&name) && fits_header(&name) {
+                    self.positions.insert(name.clone(), self.names.len());
+                    self.names.push(name);
+                }
+            }
+        }
+        Ok(self)
+    }
+
+    pub(super) fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    pub(super) fn position(&self, name: &str) -> Option<usize> {
+        self.positions.get(name).copied()
+    }
+}
+
+/// An import trims names, and finds the header among lines.
+fn fits_header(name: &str) -> bool {
+    !name.is_empty() && name.len() <= EXPORT_COLUMN_NAME_BYTES_MAX && name.trim() == name && !name.contains(['\r', '\n', '\0'])
+}

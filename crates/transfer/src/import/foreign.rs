@@ -1,0 +1,106 @@
+//! What other stores export: `etcdctl get --prefix "" -w json` and `consul kv export`. Their JSON is read as a stream, entry by entry.
+
+use anyhow::{Context, bail, ensure};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde::Deserialize;
+
+use super::{
+    batcher::{Batcher, Becomes, Given},
+    item::becomes,
+    json_reader::JsonReader,
+    other_items::Consul,
+};
+use crate::{limits::IMPORT_BATCH_ITEMS_MAX, wording};
+
+const NOT_ETCD: &str = "the input is not the JSON of `etcdctl get --prefix \"\" -w json`";
+const NOT_CONSUL: &str = "the input is not the JSON of `consul kv export`";
+const LEASE: &str = "had a lease, which is not kept, since etcdctl does not tell when it ends";
+
+#[derive(Deserialize)]
+#[serde(expecting = "an entry with a key and a value")]
+struct EtcdEntry {
+    key: String,
+    value: Option<String>,
+    #[serde(default)]
+    lease: i64,
+}
+
+/// Gives every entry of an etcd's export to the batcher.
+pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
+    // `count` is what the range has, whatever the answer was limited to.
+    let (mut is_answer, mut count, mut entries, mut has_values) = (false, 0, 0, false);
+    json.open(b'{').context(NOT_ETCD)?;
+    while let Some(name) = json.next_member().context(NOT_ETCD)? {
+        is_answer |= matches!(name.as_str(), "header" | "kvs");
+        if name != "kvs" {
+            let value = json.value().context(NOT_ETCD)?;
+            if name == "count" {
+                count = serde_json::from_str(value).context(NOT_ETCD)?;
+            }
+            continue;
+        }
+        json.open(b'[').context(NOT_ETCD)?;
+        while let Some(element) = json.next_element().context(NOT_ETCD)? {
+            let EtcdEntry { key, value, lease } = parse(element, NOT_ETCD, batcher)?;
+            entries += 1;
+            has_values |= value.is_some();
+            take(decoded("key", &key), value.as_deref(), (lease != 0).then_some(LEASE), batcher)?;
+            // The first batch is full, and not sent yet.
+            if entries == IMPORT_BATCH_ITEMS_MAX as u64 && !has_values && batcher.stops_at_faults() {
+                lacks_values(batcher, entries)?;
+            }
+        }
+    }
+    json.end().context(NOT_ETCD)?;
+    // An empty store gives an answer without entries.
+    ensure!(is_answer, "{NOT_ETCD}: it has neither \"header\" nor \"kvs\"");
+    if count > entries {
+        let has = wording::entries(entries);
+        batcher.miss(count - entries, format!("it has {has}, and says that there are {count}: export without --limit and --count-only"))?;
+    }
+    if entries > 0 && !has_values {
+        lacks_values(batcher, entries)?;
+    }
+    Ok(())
+}
+
+/// Gives every entry of a Consul's export to the batcher.
+pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
+    json.open(b'[').context(NOT_CONSUL)?;
+    while let Some(element) = json.next_element().context(NOT_CONSUL)? {
+        let entry: Consul = parse(element, NOT_CONSUL, batcher)?;
+        let loses = entry.loses();
+        take(Ok(entry.key.into_bytes()), entry.value.as_deref(), loses, batcher)?;
+    }
+    json.end().context(NOT_CONSUL)
+}
+
+/// An etcd leaves out values that are empty, and `--keys-only` all of them. Stored as empty ones, they would replace what is there.
+fn lacks_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> {
+    let entries = wording::entries(entries);
+    if batcher.stops_at_faults() {
+        bail!("the input has {entries} and no value: export without --keys-only, or store them as empty values with --skip-invalid");
+    }
+    batcher.note(format!("the input has {entries} and no value, as with --keys-only: --skip-invalid stores them as empty values"))
+}
+
+fn parse<'a, E: Deserialize<'a>>(element: &'a str, otherwise: &str, batcher: &mut Batcher) -> anyhow::Result<E> {
+    serde_json::from_str(element).or_else(|error| {
+        // What came before is whole, and is stored.
+        batcher.flush()?;
+        bail!("item {}: {otherwise}: {error}", batcher.next_line())
+    })
+}
+
+fn take(key: Result<Vec<u8>, String>, value: Option<&str>, loses: Option<&'static str>, batcher: &mut Batcher) -> anyhow::Result<()> {
+    let mut json = Vec::new();
+    let becomes = match key.and_then(|key| Ok((key, decoded("value", value.unwrap_or_default())?))) {
+        Ok((key, value)) => becomes(&key, &value, None, &mut json),
+        Err(reason) => Becomes::Fault(reason),
+    };
+    batcher.take(Given::entry(becomes, loses))
+}
+
+fn decoded(name: &str, text: &str) -> Result<Vec<u8>, String> {
+    STANDARD.decode(text).map_err(|error| format!("the {name} is not base64: {error}"))
+}

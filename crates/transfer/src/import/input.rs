@@ -1,0 +1,151 @@
+//! The text of an import: a file or stdin, as it is or compressed. It can be read on from a place that was reached before.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use anyhow::{Context, ensure};
+use tempfile::SpooledTempFile;
+
+use crate::{
+    compression::Compression,
+    files::cant_read,
+    limits::IMPORT_SPOOL_BYTES_MAX,
+    text_encoding::{Utf8Reader, utf_16},
+};
+
+const BUFFER_BYTES: usize = 256 << 10;
+/// What is kept in memory of a pipe that is looked ahead in; more goes to a temporary file.
+const SPOOL_MEMORY_BYTES: usize = 4 << 20;
+
+/// What is read, as UTF-8.
+pub(super) struct Input {
+    reader: Reader,
+    /// Of a regular file, which can be opened once more.
+    path: Option<PathBuf>,
+    /// Bytes of the file as it lies there, if that is known.
+    pub(super) bytes: Option<u64>,
+    /// How many of those were read.
+    pub(super) read: Arc<AtomicU64>,
+}
+
+enum Reader {
+    File(BufReader<Counted<File>>),
+    Stream(Box<dyn BufRead + Send>),
+}
+
+impl Input {
+    /// Opens a file; `-` is stdin.
+    pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
+        let read = Arc::new(AtomicU64::new(0));
+        if path.as_os_str() == "-" {
+            let mut stdin = BufReader::with_capacity(BUFFER_BYTES, Counted { inner: io::stdin(), read: Arc::clone(&read) });
+            let compression = Compression::of_bytes(stdin.fill_buf().context("can't read stdin")?);
+            let reader = Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(stdin))?)));
+            return Ok(Self { reader, path: None, bytes: None, read });
+        }
+        let named = || cant_read(path);
+        let file = File::open(path).with_context(named)?;
+        let metadata = file.metadata().with_context(named)?;
+        ensure!(!metadata.is_dir(), "{} is a directory; name a file", path.display());
+        let bytes = metadata.is_file().then_some(metadata.len());
+        let mut file = BufReader::with_capacity(BUFFER_BYTES, Counted { inner: file, read: Arc::clone(&read) });
+        // A file that is compressed under another name is found by its first bytes.
+        let compression = match Compression::of_path(path) {
+            Compression::None => Compression::of_bytes(file.fill_buf().with_context(named)?),
+            named => named,
+        };
+        let reader = match compression {
+            Compression::None if bytes.is_some() && utf_16(file.fill_buf().with_context(named)?).is_none() => Reader::File(file),
+            compression => Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(file))?))),
+        };
+        Ok(Self { reader, path: bytes.map(|_| path.to_owned()), bytes, read })
+    }
+
+    /// Reads as far as `look` wants, before anything else was read. Afterwards the input is at its beginning again.
+    pub(super) fn look_ahead<T>(&mut self, look: impl FnOnce(&mut dyn BufRead) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        if let Some(path) = &self.path {
+            return look(Self::open(path)?.reader());
+        }
+        let mut spool = SpooledTempFile::new(SPOOL_MEMORY_BYTES);
+        let tee = Tee { inner: self.reader(), spool: &mut spool, bytes: 0 };
+        let found = look(&mut BufReader::with_capacity(BUFFER_BYTES, tee))?;
+        spool.rewind()?;
+        let rest: Box<dyn BufRead + Send> = match std::mem::replace(&mut self.reader, Reader::Stream(Box::new(io::empty()))) {
+            Reader::File(file) => Box::new(file),
+            Reader::Stream(stream) => stream,
+        };
+        self.reader = Reader::Stream(Box::new(BufReader::with_capacity(BUFFER_BYTES, spool).chain(rest)));
+        Ok(found)
+    }
+
+    pub(super) fn reader(&mut self) -> &mut (dyn BufRead + Send) {
+        match &mut self.reader {
+            Reader::File(file) => file,
+            Reader::Stream(stream) => stream,
+        }
+    }
+
+    /// Passes over bytes. Where the input ends before, the next read says so.
+    pub(super) fn skip(&mut self, bytes: u64) -> io::Result<()> {
+        match &mut self.reader {
+            Reader::File(file) => file.seek_relative(i64::try_from(bytes).unwrap_or(i64::MAX)),
+            Reader::Stream(stream) => io::copy(&mut stream.take(bytes), &mut io::sink()).map(drop),
+        }
+    }
+
+    /// The hash of the next bytes, and whether there were as many.
+    pub(super) fn hash(&mut self, bytes: u64) -> io::Result<(blake3::Hash, bool)> {
+        let mut hasher = blake3::Hasher::new();
+        let read = io::copy(&mut self.reader().take(bytes), &mut hasher)?;
+        Ok((hasher.finalize(), read == bytes))
+    }
+}
+
+/// Keeps a copy of what is read.
+struct Tee<'a> {
+    inner: &'a mut dyn BufRead,
+    spool: &'a mut SpooledTempFile,
+    bytes: u64,
+}
+
+impl Read for Tee<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let read = self.inner.read(out)?;
+        self.bytes += read as u64;
+        if self.bytes > IMPORT_SPOOL_BYTES_MAX {
+            return Err(io::Error::other(format!("its first object is longer than {IMPORT_SPOOL_BYTES_MAX} bytes; import it from a file")));
+        }
+        let kept = self.spool.write_all(out.get(..read).unwrap_or_default());
+        kept.map_err(|error| io::Error::other(format!("a temporary file can't hold it ({error}); import it from a file, or set TMPDIR")))?;
+        Ok(read)
+    }
+}
+
+/// Counts the bytes that are read.
+struct Counted<R> {
+    inner: R,
+    read: Arc<AtomicU64>,
+}
+
+impl<R: Read> Read for Counted<R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let read = self.inner.read(out)?;
+        self.read.fetch_add(read as u64, Ordering::Relaxed);
+        Ok(read)
+    }
+}
+
+impl<R: Seek> Seek for Counted<R> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let at = self.inner.seek(to)?;
+        self.read.store(at, Ordering::Relaxed);
+        Ok(at)
+    }
+}

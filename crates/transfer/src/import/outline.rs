@@ -1,0 +1,144 @@
+//! `Outline`: what the first object of an input is made of, in as little as tells one form from another. It stores and decides nothing.
+
+use super::json_reader::{JsonError, JsonReader};
+use crate::json::Members;
+
+/// The members of an item of ours, or of another program's.
+const OF_ITEMS: [&str; 20] = [
+    "key",
+    "value",
+    "encoding",
+    "content_type",
+    "ttl",
+    "expires_at",
+    "version",
+    "revision",
+    "created_at",
+    "updated_at",
+    "db",
+    "type",
+    "size",
+    "flags",
+    "base64",
+    "expiration",
+    "expiration_ttl",
+    "metadata",
+    "versionstamp",
+    "namespace",
+];
+const OF_ETCD: [&str; 4] = ["header", "kvs", "count", "more"];
+/// What APIs put beside the rows of a page, in small letters and without underscores.
+const OF_PAGES: [&str; 12] = [
+    "page",
+    "perpage",
+    "count",
+    "total",
+    "totalitems",
+    "totalcount",
+    "totalrows",
+    "offset",
+    "hasmore",
+    "next",
+    "nextcursor",
+    "nextpagetoken",
+];
+
+#[derive(Debug, Default)]
+pub(super) struct Outline {
+    members: u64,
+    /// Members that no item has, and that no answer of etcd has.
+    foreign_to_items: u64,
+    foreign_to_etcd: u64,
+    has_key: bool,
+    has_value: bool,
+    begins_as_item: bool,
+    has_items: bool,
+    has_etcd_part: bool,
+    has_paging: bool,
+    /// How many members are arrays of objects, and the name of the last.
+    row_arrays: u64,
+    row_array: Option<String>,
+    /// Whether it has the member that was asked for.
+    pub(super) has_wanted: bool,
+    pub(super) spans_lines: bool,
+}
+
+impl Outline {
+    /// Reads an object to its end. After an error the outline is that of what came before.
+    pub(super) fn read(&mut self, json: &mut JsonReader<'_>, wanted: Option<&str>) -> Result<(), JsonError> {
+        json.open(b'{')?;
+        let first_line = json.line();
+        while let Some(name) = json.next_member()? {
+            self.note(&name);
+            self.has_wanted |= wanted == Some(&name);
+            if json.peek()? == Some(b'[') {
+                self.read_array(json, name)?;
+                continue;
+            }
+            let value = json.value()?;
+            let is_of_etcd = |header: Members<'_>| header.get("revision").or(header.get("cluster_id")).is_some();
+            self.has_etcd_part |= name == "header" && Members::of(value).is_some_and(is_of_etcd);
+        }
+        self.spans_lines = json.line() > first_line;
+        Ok(())
+    }
+
+    /// An item, though perhaps a wrong one.
+    pub(super) const fn is_item(&self) -> bool {
+        self.has_key && self.has_value
+    }
+
+    /// An item that lacks its key or its value, or an object of keys and values with such a key.
+    pub(super) const fn resembles_item(&self) -> bool {
+        self.begins_as_item || ((self.has_key || self.has_value) && self.foreign_to_items <= 1)
+    }
+
+    /// An item that lacks its key or its value, and has no other member than items have.
+    pub(super) const fn is_incomplete_item(&self) -> bool {
+        self.resembles_item() && self.foreign_to_items == 0
+    }
+
+    /// The body of a batch request.
+    pub(super) const fn is_batch(&self) -> bool {
+        self.has_items && self.members == 1
+    }
+
+    pub(super) const fn is_of_etcd(&self) -> bool {
+        self.has_etcd_part && self.foreign_to_etcd == 0
+    }
+
+    /// The member with the rows, if the object may be a page of an API.
+    pub(super) fn page_rows(&self) -> Option<&str> {
+        self.row_array.as_deref().filter(|name| self.row_arrays == 1 && (self.has_paging || name.eq_ignore_ascii_case("items")))
+    }
+
+    /// The one member that is an array of objects, if there is one.
+    pub(super) fn rows(&self) -> Option<&str> {
+        self.row_array.as_deref().filter(|_| self.row_arrays == 1)
+    }
+
+    fn note(&mut self, name: &str) {
+        self.has_key |= name == "key";
+        self.has_value |= name == "value";
+        self.begins_as_item |= self.members == 0 && (self.has_key || self.has_value);
+        self.members += 1;
+        self.foreign_to_items += u64::from(!OF_ITEMS.contains(&name));
+        self.foreign_to_etcd += u64::from(!OF_ETCD.contains(&name));
+        self.has_paging |= OF_PAGES.contains(&name.to_ascii_lowercase().replace('_', "").as_str());
+    }
+
+    fn read_array(&mut self, json: &mut JsonReader<'_>, name: String) -> Result<(), JsonError> {
+        self.has_items |= name == "items";
+        self.has_etcd_part |= name == "kvs";
+        json.open(b'[')?;
+        let mut has_objects = false;
+        while let Some(element) = json.next_element()? {
+            has_objects |= element.starts_with('{');
+        }
+        if has_objects {
+            self.row_arrays += 1;
+            self.row_array = Some(name);
+        }
+        Ok(())
+    }
+}

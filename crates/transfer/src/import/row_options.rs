@@ -1,0 +1,25 @@
+//! Options that control how an import converts CSV rows or JSON records into entries.
+
+use crate::table::Dialect;
+
+#[derive(Debug, Clone)]
+pub struct RowOptions {
+    /// The column, JSON member or JSON pointer that holds the key. If set, each row is stored as a JSON document.
+    pub key: Option<String>,
+    /// Text that is prepended to every key.
+    pub prefix: Option<String>,
+    /// The columns whose cells are stored as numbers.
+    pub numbers: Vec<String>,
+    pub dialect: Dialect,
+}
+
+impl RowOptions {
+    pub(super) fn prefix(&self) -> &str {
+        self.prefix.as_deref().unwrap_or_default()
+    }
+
+    /// Whether an option is given that means something for tables alone.
+    pub(super) fn is_for_table(&self) -> bool {
+        !self.numbers.is_empty() || self.dialect != Dialect::default()
+    }
+}

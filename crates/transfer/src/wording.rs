@@ -1,0 +1,30 @@
+//! Formats counts and shortens long text for use in messages.
+
+/// A number with the word for what it counts.
+pub fn counted(number: u64, one: &str, many: &str) -> String {
+    format!("{number} {}", if number == 1 { one } else { many })
+}
+
+/// Entries, counted.
+pub fn entries(number: u64) -> String {
+    counted(number, "entry", "entries")
+}
+
+/// The first characters of a text, with a mark where more follows.
+pub fn shorten(text: &str, chars_max: usize) -> String {
+    match text.char_indices().nth(chars_max) {
+        None => text.to_owned(),
+        Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shortened_text_says_so() {
+        assert_eq!(shorten("éab", 2), "éa…");
+        assert_eq!(shorten("éa", 2), "éa");
+    }
+}
