@@ -1,4 +1,4 @@
-// Entries as a file, in the forms that `kvstore export` writes. `crates/server/tests/tables.json` has the cases that both share.
+// Entries as a file, in the forms that `kvstore export` writes. `crates/kvstore/tests/tables.json` has the cases that both share.
 // It knows no element of the page, and reads nothing.
 
 import { members, object, withoutLineBreaks } from "../json.js";

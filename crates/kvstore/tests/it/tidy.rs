@@ -66,7 +66,7 @@ const HTTP_CRATES: &[&str] =
     &["axum", "axum-server", "http", "http-body", "http-body-util", "hyper", "hyper-util", "reqwest", "tower", "tower-http", "utoipa"];
 const KNOW_HTTP: &[&str] = &["kvstore-api", "kvstore-client", "kvstore-objects", "kvstore-bench", "kvstore-torture"];
 const KNOW_ROCKSDB: &[&str] = &["kvstore-embedded"];
-const READ_ENVIRONMENT: &[&str] = &["crates/server/", "tools/"];
+const READ_ENVIRONMENT: &[&str] = &["crates/kvstore/", "tools/"];
 /// The crates with backends, each with an `open.rs`.
 const DEPLOYMENTS: [&str; 2] = ["crates/embedded", "crates/postgres"];
 
@@ -212,7 +212,7 @@ fn only_the_binary_and_the_tools_read_the_environment() {
 fn within_the_binary_only_the_settings_read_the_environment() {
     let mut faults = Vec::new();
     for (path, source) in sources("src") {
-        if path.starts_with("crates/server/") && !path.starts_with("crates/server/src/settings") {
+        if path.starts_with("crates/kvstore/") && !path.starts_with("crates/kvstore/src/settings") {
             faults.extend(code_lines(&source, "std::env").map(|(at, line)| format!("{path}:{at}: {line}")));
         }
     }
