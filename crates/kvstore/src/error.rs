@@ -8,7 +8,7 @@ use kvstore_storage::{BackupError, OpenError};
 use kvstore_transfer::{escape_for_terminal, escape_json};
 use serde::Serialize;
 
-use crate::{exit::Exit, systemd};
+use crate::{exit::Exit, serve::systemd};
 
 /// What a program tells errors apart by.
 #[derive(Debug, Clone, Serialize)]

@@ -1,30 +1,16 @@
 //! The binary `kvstore`: the command line, settings, wiring and telemetry. What it does lies in the other crates.
 
 mod allocator;
-mod app;
-mod archive;
-mod banner;
 mod client_args;
-mod cluster;
 mod commands;
-mod database;
 mod error;
 mod exit;
-mod hangup;
 mod limits;
-mod log_writer;
-mod nodes;
-mod redis_listener;
-mod reload;
 mod resources;
+mod serve;
 mod settings;
-mod shutdown;
 mod span;
-mod systemd;
-mod telemetry;
 mod terminal;
-mod tls;
-mod token_file;
 
 use std::io::Write;
 

@@ -30,7 +30,7 @@ use crate::{
     error::Fatal,
     exit::{BACKUP_HELP, Exit},
     resources::keep_files_private,
-    shutdown::Signals,
+    serve::shutdown::Signals,
     terminal::{
         output::{self, OutputArgs},
         progress::{Progress, Shown},

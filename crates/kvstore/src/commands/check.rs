@@ -20,10 +20,10 @@ use kvstore_transfer::{Amount, Items, Total};
 use self::report::{Observer, verdict};
 use super::{restore::place_of, wrong_directory};
 use crate::{
-    archive,
     client_args::server::block_on_many,
     error::Fatal,
     exit::Exit,
+    serve::archive,
     terminal::{
         output::{self, OutputArgs},
         progress::{Progress, Shown},

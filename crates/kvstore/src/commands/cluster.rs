@@ -12,10 +12,10 @@ use kvstore_embedded::EmbeddedConfig;
 use kvstore_transfer::escape;
 
 use crate::{
-    banner::reachable,
     client_args::server::{Server, block_on, explain},
     error::Fatal,
     exit::Exit,
+    serve::banner::reachable,
     settings::{Given, Settings},
 };
 

@@ -4,8 +4,8 @@ use clap::Args;
 use kvstore_postgres::Distributed;
 
 use crate::{
-    database,
     exit::Exit,
+    serve::database,
     settings::{self, Given, Storage},
     terminal::output,
 };

@@ -24,11 +24,11 @@ use serde_json::json;
 
 use super::{backup::check_place, wrong_directory};
 use crate::{
-    archive,
     client_args::server::block_on_many,
     error::Fatal,
     exit::Exit,
     resources::keep_files_private,
+    serve::archive,
     terminal::{
         output::{self, OutputArgs, counted},
         progress::{Progress, Shown},

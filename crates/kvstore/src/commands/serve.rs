@@ -3,8 +3,8 @@
 use clap::Args;
 
 use crate::{
-    app,
     exit::{Exit, SERVE_HELP},
+    serve::app,
     settings::{self, Given},
 };
 

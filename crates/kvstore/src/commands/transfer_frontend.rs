@@ -8,7 +8,7 @@ use kvstore_transfer::{Amount, BatchError, Frontend, Items, Messages, ProgressRe
 use crate::{
     client_args::server::{advised, explain},
     error::CliError,
-    shutdown::Signals,
+    serve::shutdown::Signals,
     terminal::progress::{Progress, Shown, Teller},
 };
 

@@ -21,7 +21,7 @@ use super::{
     environment::{NEVER_EMPTY, is_emptied, without_unset_variable},
     file, log_filter,
 };
-use crate::banner::reachable;
+use crate::serve::banner::reachable;
 
 /// A server beside which a command runs.
 pub(crate) struct ServerBeside {

@@ -8,9 +8,9 @@ use kvstore_objects::Place;
 use serde_json::json;
 
 use crate::{
-    archive,
     error::Fatal,
     exit::Exit,
+    serve::archive,
     terminal::{
         confirm::confirm,
         output::{self, OutputArgs, counted},

@@ -9,9 +9,9 @@ use kvstore_transfer::escape_for_terminal;
 use serde_json::{Value, json};
 
 use crate::{
-    archive,
     error::Fatal,
     exit::Exit,
+    serve::archive,
     terminal::output::{self, OutputArgs, counted},
 };
 

@@ -38,7 +38,7 @@ use crate::{
     client_args::server::{Server, check},
     error::Fatal,
     exit::Exit,
-    shutdown::Signals,
+    serve::shutdown::Signals,
     terminal::{
         bar,
         output::{self, OutputArgs},

@@ -15,7 +15,7 @@ const CONTENT: &[u8] = b"Written by `kvstore doctor`. It may be deleted.\n";
 
 pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
     let (place, begun) = (settings.archive_place().ok()??, Instant::now());
-    if let Err(error) = crate::archive::check_place(settings) {
+    if let Err(error) = crate::serve::archive::check_place(settings) {
         return Some(problem(&error.to_string(), Fault::Wrong));
     }
     let tried = match kvstore_objects::open(&place, &object_access()) {
@@ -37,7 +37,7 @@ pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
 
 /// The error of a first start with this place. Not checked for a cluster, whose id is not in the identity file.
 async fn refusal_of_store(settings: &Settings) -> Option<String> {
-    let archive = crate::archive::of_settings(settings).ok()?.filter(|_| matches!(settings.cluster(), Ok(None)))?;
+    let archive = crate::serve::archive::of_settings(settings).ok()?.filter(|_| matches!(settings.cluster(), Ok(None)))?;
     let names = kvstore_embedded::archive_names(&settings.data_dir);
     kvstore_archive::admits(&archive, &names).await.err().map(|error| error.to_string())
 }

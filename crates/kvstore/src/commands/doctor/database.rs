@@ -7,7 +7,7 @@ use kvstore_storage::{Clock, SystemClock};
 
 use super::diagnosis::Diagnosis;
 use crate::{
-    database,
+    serve::database,
     settings::{Migrate, Settings},
 };
 

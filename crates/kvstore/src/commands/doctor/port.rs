@@ -5,7 +5,10 @@ use std::{io::ErrorKind, net::TcpListener, time::Duration};
 use kvstore_client::{Client, ClientError, ClientOptions, Health};
 
 use super::{diagnosis::Diagnosis, proc};
-use crate::{banner::reachable, settings::Settings, tls};
+use crate::{
+    serve::{banner::reachable, tls},
+    settings::Settings,
+};
 
 const CHECK: &str = "port";
 /// Whoever has the port may not answer.

@@ -2,8 +2,8 @@
 
 use super::diagnosis::Diagnosis;
 use crate::{
+    serve::tls::{Identity, Remaining},
     settings::Settings,
-    tls::{Identity, Remaining},
 };
 
 const CHECK: &str = "tls";

@@ -8,7 +8,7 @@ use kvstore_embedded::{Accept, BoxStream, Connect, Membership};
 use kvstore_storage::{Store, StoreState};
 use parking_lot::Mutex;
 
-use crate::{error::Fatal, exit::Exit, settings::Settings, tls::Encryption};
+use crate::{error::Fatal, exit::Exit, serve::tls::Encryption, settings::Settings};
 
 /// What the settings say of the cluster that this node is to be a part of, if it is. `objection`: a reason not to form a new one.
 pub(crate) fn membership(

@@ -22,20 +22,16 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use super::{
+    archive, banner, cluster, database, hangup::Hangup, nodes, redis_listener, shutdown::Signals, systemd, telemetry, tls::Encryption,
+    token_file,
+};
 use crate::{
-    archive,
-    banner::{self, Banner},
-    cluster, database,
     error::Fatal,
     exit::Exit,
-    hangup::Hangup,
     limits::CONNECTIONS_PER_MB_MAX,
-    nodes, redis_listener, resources,
+    resources,
     settings::{self, Settings, Storage},
-    shutdown::Signals,
-    systemd, telemetry,
-    tls::Encryption,
-    token_file,
 };
 
 /// After a failed write the process exits; this is what those who wait for an answer get.
@@ -379,7 +375,7 @@ fn announce(settings: &Settings, address: SocketAddr, redis: Option<SocketAddr>,
         }
     };
     let archive = settings.archive_place().ok().flatten();
-    let banner = Banner {
+    let banner = banner::Banner {
         scheme: settings.scheme(),
         address,
         redis,

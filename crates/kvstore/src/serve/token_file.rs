@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use kvstore_service::Service;
 
-use crate::{reload::Reloads, settings};
+use crate::{serve::reload::Reloads, settings};
 
 /// Takes the token from its file whenever it is to be reloaded.
 pub(crate) async fn follow(path: PathBuf, service: Service) {

@@ -7,8 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     exit::{self, Exit},
-    hangup::Hangup,
-    log_writer,
+    serve::{hangup::Hangup, log_writer},
 };
 
 /// Signals within this time are one: `timeout` and others signal the process, and then its group.

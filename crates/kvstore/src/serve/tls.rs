@@ -21,7 +21,7 @@ use tokio::{
 
 pub(crate) use self::identity::{Identity, Remaining};
 use self::self_signed::{CERTIFICATE, SelfSigned};
-use crate::{reload::Reloads, settings::Settings};
+use crate::{serve::reload::Reloads, settings::Settings};
 
 /// The folder of a self-signed certificate in the data directory.
 const FOLDER: &str = "tls";

@@ -7,7 +7,7 @@ use kvstore_storage::{Clock as _, SystemClock};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tracing_subscriber::EnvFilter;
 
-use crate::{log_writer::LogWriter, resources};
+use crate::{resources, serve::log_writer::LogWriter};
 
 /// From the answer of a cache to a write that waits for a slow disk.
 const LATENCY_BUCKETS_SECONDS: &[f64] =

@@ -12,7 +12,7 @@ use rustix::{
 use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::systemd::{logs_to_journal, priority};
+use crate::serve::systemd::{logs_to_journal, priority};
 
 /// How long a line waits for a reader that is slow. The next one does not wait, unless the reader has gone on.
 const WAIT_MAX: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };

@@ -1,0 +1,19 @@
+//! Configures and runs the server for `kvstore serve`. `app.rs` is the entry point and connects the other modules.
+//!
+//! Other commands reuse some of these modules, for example to open the archive or to handle signals.
+
+pub(crate) mod app;
+pub(crate) mod archive;
+pub(crate) mod banner;
+mod cluster;
+pub(crate) mod database;
+mod hangup;
+mod log_writer;
+mod nodes;
+mod redis_listener;
+mod reload;
+pub(crate) mod shutdown;
+pub(crate) mod systemd;
+mod telemetry;
+pub(crate) mod tls;
+mod token_file;
