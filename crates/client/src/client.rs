@@ -14,7 +14,6 @@ use rustls::ClientConfig;
 use crate::{
     AddressError, ClientError,
     address::Address,
-    known_certificate,
     limits::{CLIENT_CONNECT_MS_MAX, CLIENT_IDLE_MS_MAX},
     proxy::HttpsProxy,
     retries::Retries,
@@ -88,7 +87,7 @@ impl Client {
     /// # Errors
     /// The URL can't be used.
     pub fn unverified(url: &str, timeout: Duration) -> Result<Self, ClientError> {
-        Self::build(Address::parse(url)?, &ClientOptions { timeout, ..ClientOptions::default() }, known_certificate::unverified())
+        Self::build(Address::parse(url)?, &ClientOptions { timeout, ..ClientOptions::default() }, kvstore_tls::unverified_config())
     }
 
     /// The same client, which repeats calls in another way.
@@ -143,7 +142,7 @@ impl Client {
 
 fn tls(address: &Address, options: &ClientOptions) -> Result<ClientConfig, String> {
     if let Some(certificate) = options.certificate.as_deref().filter(|_| address.is_encrypted()) {
-        return known_certificate::config(certificate, options.ca_file.as_deref());
+        return kvstore_tls::known_certificate_config(certificate, options.ca_file.as_deref());
     }
     if address.is_encrypted() {
         return kvstore_tls::client_config(options.ca_file.as_deref().map_or(Trust::System, Trust::File));

@@ -18,7 +18,6 @@ mod error;
 mod get;
 mod health;
 mod import_line;
-mod known_certificate;
 mod limits;
 mod link;
 mod members;

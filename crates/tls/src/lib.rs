@@ -1,6 +1,10 @@
 //! What TLS to other servers has in common, be they PostgreSQL, Redis or a kvstore: which authorities are trusted, and what a refused
 //! certificate means. The cryptography is that of ring; no other provider is compiled in.
 
+mod any_certificate;
+mod any_name;
+mod known_certificate;
+mod policy;
 mod subject;
 mod verifier;
 
@@ -12,6 +16,9 @@ use rustls::{
     pki_types::{CertificateDer, pem::PemObject},
 };
 
+pub use any_certificate::any_certificate_verifier;
+pub use any_name::any_name_verifier;
+pub use known_certificate::{config as known_certificate_config, unverified as unverified_config};
 pub use verifier::{Trust, client_config, config_without_authorities, verifier};
 
 /// The one provider.

@@ -6,17 +6,22 @@
 use std::{path::Path, sync::Arc};
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, Error, RootCertStore,
     client::{
         WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        danger::{ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
 };
 
-use crate::{certificates_of_file, provider, roots_of, roots_of_system, subject::common_name};
+use crate::{
+    certificates_of_file,
+    policy::{CertificatePolicy, with_policy},
+    provider, roots_of, roots_of_system,
+    subject::common_name,
+};
 
 /// Whose certificates are trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +73,7 @@ pub fn verifier(trust: Trust<'_>) -> Result<Arc<dyn ServerCertVerifier>, String>
     };
     let by_authority = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
     let by_authority = by_authority.map_err(|error| format!("the trusted certificates can't be used: {error}"))?;
-    Ok(Arc::new(Verifier { by_authority, trusted }))
+    Ok(with_policy(Verifier { by_authority, trusted }))
 }
 
 #[derive(Debug)]
@@ -77,7 +82,7 @@ struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
 }
 
-impl ServerCertVerifier for Verifier {
+impl CertificatePolicy for Verifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -103,28 +108,6 @@ impl ServerCertVerifier for Verifier {
             }
             refused => Err(refused.into()),
         }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.by_authority.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.by_authority.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.by_authority.supported_verify_schemes()
     }
 }
 

@@ -45,7 +45,6 @@
 
 mod access;
 mod address;
-mod any_certificate;
 mod cancel;
 mod capacity;
 mod clock_watch;

@@ -4,18 +4,12 @@ use std::{error::Error as _, path::Path, str::FromStr, sync::Arc};
 
 use kvstore_tls as tls;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-    client::{
-        WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    },
+    ClientConfig, RootCertStore,
+    client::{WebPkiServerVerifier, danger::ServerCertVerifier},
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, ServerName, UnixTime},
 };
 use tokio_postgres::{Socket, config::SslMode as Asked, tls::MakeTlsConnect};
 use tokio_postgres_rustls::MakeRustlsConnect;
-
-use super::any_certificate::AnyCertificate;
 
 /// The value of `sslrootcert` that stands for the authorities of the machine.
 pub(super) const SYSTEM: &str = "system";
@@ -78,8 +72,8 @@ pub(super) fn connector(mode: SslMode, roots: Option<&str>) -> Result<Tls, Strin
     // As with libpq, an authority that is named is checked.
     let mode = if mode == SslMode::Require && roots.is_some() { SslMode::VerifyCa } else { mode };
     let verifier: Arc<dyn ServerCertVerifier> = match mode {
-        SslMode::Disable | SslMode::Allow | SslMode::Prefer | SslMode::Require => Arc::new(AnyCertificate(Arc::clone(&provider))),
-        SslMode::VerifyCa => Arc::new(AnyName(trusted(roots, &provider)?)),
+        SslMode::Disable | SslMode::Allow | SslMode::Prefer | SslMode::Require => tls::any_certificate_verifier(),
+        SslMode::VerifyCa => tls::any_name_verifier(trusted(roots, &provider)?),
         SslMode::VerifyFull => trusted(roots, &provider)?,
     };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -110,49 +104,5 @@ pub(super) fn refusal(error: &tokio_postgres::Error) -> Option<String> {
         }
         "no hostname provided for TLS handshake" => Some("sslmode asks for TLS, and the host of the database is not named".into()),
         _ => None,
-    }
-}
-
-/// Takes any name. The name is what is looked at last, so a certificate that is wrong in two ways is refused for the other.
-#[derive(Debug)]
-struct AnyName(Arc<WebPkiServerVerifier>);
-
-impl ServerCertVerifier for AnyName {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        match self.0.verify_server_cert(certificate, chain, name, ocsp, now) {
-            Err(Error::InvalidCertificate(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. })) => {
-                Ok(ServerCertVerified::assertion())
-            }
-            verified => verified,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
     }
 }

@@ -18,8 +18,18 @@ use x509_cert::{
     spki::SubjectPublicKeyInfoOwned,
 };
 
+use crate::provider;
+
+/// Returns a verifier that accepts any certificate.
+///
+/// It has its own signature checks because the shared ones reject X.509 version 1 certificates.
+#[must_use]
+pub fn any_certificate_verifier() -> Arc<dyn ServerCertVerifier> {
+    Arc::new(AnyCertificate(provider()))
+}
+
 #[derive(Debug)]
-pub(super) struct AnyCertificate(pub(super) Arc<CryptoProvider>);
+struct AnyCertificate(Arc<CryptoProvider>);
 
 fn key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoOwned, Error> {
     let parsed = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;

@@ -1,0 +1,42 @@
+//! Verifies a certificate's chain but not its host name, as libpq's `sslmode=verify-ca` does.
+
+use std::sync::Arc;
+
+use rustls::{
+    CertificateError, Error,
+    client::{
+        WebPkiServerVerifier,
+        danger::{ServerCertVerified, ServerCertVerifier},
+    },
+    pki_types::{CertificateDer, ServerName, UnixTime},
+};
+
+use crate::policy::{CertificatePolicy, with_policy};
+
+/// Returns a verifier that accepts the same certificates as `authorities`, for any host name.
+#[must_use]
+pub fn any_name_verifier(authorities: Arc<WebPkiServerVerifier>) -> Arc<dyn ServerCertVerifier> {
+    with_policy(AnyName(authorities))
+}
+
+/// Takes any name. The name is what is looked at last, so a certificate that is wrong in two ways is refused for the other.
+#[derive(Debug)]
+struct AnyName(Arc<WebPkiServerVerifier>);
+
+impl CertificatePolicy for AnyName {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        match self.0.verify_server_cert(certificate, chain, name, ocsp, now) {
+            Err(Error::InvalidCertificate(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. })) => {
+                Ok(ServerCertVerified::assertion())
+            }
+            verified => verified,
+        }
+    }
+}
