@@ -77,15 +77,15 @@ FROM ?= 3701b02
 test-upgrade: deps-test ## A cluster of an earlier commit is upgraded node by node, under writes
 	rm -rf $(BIN)/../earlier/tree && mkdir -p $(BIN)/../earlier/tree && git archive $(FROM) | tar -x -C $(BIN)/../earlier/tree
 	cd $(BIN)/../earlier/tree && CARGO_TARGET_DIR=../target $(MAKE) build
-	KVSTORE_TEST_EARLIER_BINARY=$(abspath $(BIN)/../earlier/target/release/kvstore) cargo test --locked -p kvstore --test it cluster_upgrade -- --ignored --nocapture
+	KVSTORE_TEST_EARLIER_BINARY=$(abspath $(BIN)/../earlier/target/release/kvstore) cargo test --locked -p kvstore --test it cluster::upgrade -- --ignored --nocapture
 
 test-ha: tools ## 10 failovers of PostgreSQL under Patroni
 	$(BIN)/kvstore-torture ha --failovers 10
 
 test-spreadsheet: deps ## Have LibreOffice open and save exports, and renew the fixtures that make test imports
 	scripts/install-deps.sh spreadsheet
-	cargo test --locked -p kvstore --test it spreadsheet:: -- --ignored
-	cargo test --locked -p kvstore --test it spreadsheet::
+	cargo test --locked -p kvstore --test it transfer::spreadsheet:: -- --ignored
+	cargo test --locked -p kvstore --test it transfer::spreadsheet::
 
 models: deps ## Check the models of protocols within wider bounds than make test
 	cargo test --locked -p kvstore-models -- --ignored --nocapture --test-threads 1

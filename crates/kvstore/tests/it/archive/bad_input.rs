@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use super::{Site, caught_up, entries, health, histories, put, says};
-use crate::{
+use crate::support::{
     chromium::Browser,
     running::{Server, eventually, expect_exit, kvstore, run, text},
 };

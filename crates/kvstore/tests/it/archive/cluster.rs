@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use super::{Site, entries, health, histories, says};
-use crate::{
+use crate::support::{
     cluster_nodes::Nodes,
     running::{Server, eventually, expect_exit, kvstore, run},
 };

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{DRAIN_MS, Site, caught_up, entries, health, problem_with, put, run_suggested, says};
-use crate::{
+use crate::support::{
     cluster_nodes::Nodes,
     running::{Server, eventually, expect_exit, kvstore, run, text},
 };

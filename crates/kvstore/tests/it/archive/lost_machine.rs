@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use serde_json::Value;
 
 use super::{DRAIN_MS, Site, caught_up, entries, health, put, says};
-use crate::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
 #[test]
 fn a_lost_store_comes_back_whole_and_as_it_was_before_a_mistake() {

@@ -16,7 +16,7 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
 /// Time for the last upload on a loaded machine.
 const DRAIN_MS: &str = "50000";

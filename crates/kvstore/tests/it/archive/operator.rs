@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Output};
 use serde_json::Value;
 
 use super::{DRAIN_MS, Site, caught_up, entries, problem_with, put, says};
-use crate::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
 fn status(site: &Site, arguments: &[&str]) -> Output {
     run(kvstore(&[&["archive", "status", &site.place()], arguments].concat()), b"")

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Stdio};
 use serde_json::Value;
 
 use super::{DRAIN_MS, Site, entries, put, says};
-use crate::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
 const ROOT_TOKEN: &str = "the-root-token-of-this-test";
 

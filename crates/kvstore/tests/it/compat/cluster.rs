@@ -26,7 +26,7 @@ use super::{
     requests::are_answered_as,
     stored::{embedded, serve_whole, sets},
 };
-use crate::running::{DEADLINE, expect_exit, kvstore, run};
+use crate::support::running::{DEADLINE, expect_exit, kvstore, run};
 
 const PIPE_BYTES: usize = 1 << 16;
 

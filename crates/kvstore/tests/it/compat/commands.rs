@@ -19,10 +19,12 @@ use super::{
     recording::{Line, compare},
 };
 use crate::{
-    cluster_nodes::Nodes,
-    readme::normal,
+    docs::readme::normal,
     redis_protocol,
-    running::{Server, eventually, run, text},
+    support::{
+        cluster_nodes::Nodes,
+        running::{Server, eventually, run, text},
+    },
 };
 
 /// No line takes longer; `timeout` ends it with all that it started.

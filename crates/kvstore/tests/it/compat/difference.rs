@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::readme::normal;
+use crate::docs::readme::normal;
 
 /// Numbers that are measured, or count the writes before.
 const VARYING: &[&str] = &["applied_revision", "bytes", "disk_free_bytes", "disk_used_bytes", "files", "latency_ms", "revision", "seconds"];

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use crate::running::{expect_exit, kvstore, run};
+use crate::support::running::{expect_exit, kvstore, run};
 
 /// A longer value is its checksum.
 const VALUE_BYTES_MAX: usize = 300;

@@ -6,7 +6,7 @@ use std::{
     net::TcpStream,
 };
 
-use crate::running::DEADLINE;
+use crate::support::running::DEADLINE;
 
 /// An answer, its headers in lower case.
 pub(super) struct Answer {

@@ -17,8 +17,10 @@ use super::{
 };
 use crate::{
     archive::{Site, caught_up},
-    cluster_nodes::Nodes,
-    running::{Server, eventually, expect_exit, kvstore, run, text},
+    support::{
+        cluster_nodes::Nodes,
+        running::{Server, eventually, expect_exit, kvstore, run, text},
+    },
 };
 
 /// Writes data of every kind, and waits until what was to expire has done so.

@@ -13,7 +13,7 @@ use super::{
     exchange::{Answer, send},
     recording::{Line, compare},
 };
-use crate::running::{Server, eventually, text};
+use crate::support::running::{Server, eventually, text};
 
 /// Headers that belong to the connection, and those that differ from run to run.
 const NOT_KEPT: &[&str] = &["connection", "content-length", "date", "transfer-encoding"];

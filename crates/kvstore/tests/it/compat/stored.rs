@@ -27,7 +27,7 @@ use super::{
     kept,
     requests::are_answered_as,
 };
-use crate::running::{expect_exit, kvstore, run};
+use crate::support::running::{expect_exit, kvstore, run};
 
 /// The first schema whose database was kept.
 const FIRST_SCHEMA: u32 = 2;

@@ -12,8 +12,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    prometheus::json,
-    running::{Server, eventually, expect_exit, kvstore, run, text},
+    docs::prometheus::json,
+    support::running::{Server, eventually, expect_exit, kvstore, run, text},
 };
 
 pub(super) struct Bucket {

@@ -6,7 +6,7 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::bucket::Bucket;
-use crate::running::{Server, expect_exit, run};
+use crate::support::running::{Server, expect_exit, run};
 
 const ROOT_TOKEN: &str = "the-root-token-of-this-test";
 

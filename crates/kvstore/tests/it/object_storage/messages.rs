@@ -4,7 +4,7 @@ use jiff::{SignedDuration, Timestamp, fmt::rfc2822::DateTimePrinter};
 use kvstore_testkit::{Answer, Treatment};
 
 use super::bucket::{Bucket, expect_said, keys, put, until_archived, until_problem};
-use crate::running::{Server, expect_exit, run};
+use crate::support::running::{Server, expect_exit, run};
 
 const RIGHTS: &str = "it needs s3:ListBucket, GetObject, PutObject and DeleteObject there";
 const NO_KEYS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; profiles in ~/.aws are not read";

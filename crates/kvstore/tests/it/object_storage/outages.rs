@@ -10,7 +10,7 @@ use kvstore_testkit::{Answer, Treatment, wait_until};
 use rustix::process::Signal;
 
 use super::bucket::{Bucket, archive, expect_said, put, until_archived, until_problem};
-use crate::running::{DEADLINE, Server, eventually, expect_exit};
+use crate::support::running::{DEADLINE, Server, eventually, expect_exit};
 
 /// The upload takes longer than the 30 s for which the storage may be silent.
 #[test]

@@ -3,7 +3,7 @@
 use kvstore_testkit::{Answer, Request, Treatment};
 
 use super::bucket::{Bucket, expect_said, put, until_archived};
-use crate::running::{Server, expect_exit, run};
+use crate::support::running::{Server, expect_exit, run};
 
 fn reject(status: u16, code: &str, message: &str) -> Treatment {
     Treatment::Answer(Answer::error(status, code, message))

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::bucket::{Bucket, keys, put, until_archived};
-use crate::running::{Server, eventually, expect_exit, run};
+use crate::support::running::{Server, eventually, expect_exit, run};
 
 #[test]
 fn each_write_is_one_upload_verification_downloads_nothing_and_a_restore_reads_all_pages() {

@@ -6,7 +6,7 @@ use kvstore_testkit::Authority;
 use tempfile::TempDir;
 
 use super::wire::{LISTEN, Wire, begins, port, words};
-use crate::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
 fn guarded(dir: &TempDir) -> Server {
     Server::start_with(

@@ -13,7 +13,7 @@ use super::{
     durability::transfer,
     wire::{LISTEN, Reply, Wire, begins, port, words},
 };
-use crate::{
+use crate::support::{
     cluster_nodes::Nodes,
     running::{Server, eventually, kvstore},
 };

@@ -1,7 +1,7 @@
 //! Bad input: each gets Redis's error where there is one, loses nothing and stops no other client.
 
 use super::wire::{Reply, Wire, begins, encode, port, start, words};
-use crate::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
 #[test]
 fn what_is_not_the_protocol_ends_its_connection_after_the_replies_before_it() {
@@ -134,7 +134,7 @@ fn idle_connections_give_way_and_subscribers_do_not() {
     assert_eq!((subscriber.ask("SUBSCRIBE news"), idle.ask("PING")), ("[subscribe news :1]".into(), "+PONG".into()));
     // The first may come before the idle one has noted that it is idle.
     let mut newcomer = None;
-    crate::running::eventually("a newcomer gets a place", || {
+    crate::support::running::eventually("a newcomer gets a place", || {
         newcomer.insert(Wire::to(&server)).pipeline(&[words("PING")]).is_ok_and(|replies| replies == [Reply::Line('+', "PONG".into())])
     });
     assert_eq!(idle.rest(), "");

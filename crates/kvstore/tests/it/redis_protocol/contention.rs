@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::wire::{TOO_LONG, Wire, Words, encode, script, start, words};
-use crate::running::{Server, eventually};
+use crate::support::running::{Server, eventually};
 
 #[test]
 fn scripts_with_undeclared_keys_do_not_starve() {

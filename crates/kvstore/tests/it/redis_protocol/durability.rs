@@ -8,7 +8,7 @@ use std::{
 use rustix::process::Signal;
 
 use super::wire::{LISTEN, Reply, Wire, Words, port, start, words};
-use crate::running::{Server, eventually};
+use crate::support::running::{Server, eventually};
 
 #[test]
 fn a_run_of_writes_is_one_commit() {

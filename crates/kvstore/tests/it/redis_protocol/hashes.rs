@@ -1,7 +1,7 @@
 //! Large hashes, many commands on one hash, and the JSON types of fields.
 
 use super::wire::{Wire, Words, begins, encode, start, words};
-use crate::running::expect_exit;
+use crate::support::running::expect_exit;
 
 fn transaction(commands: impl Iterator<Item = String>) -> Vec<Words> {
     ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]).map(|line| words(&line)).collect()

@@ -4,9 +4,11 @@ use serde_json::{Value, json};
 
 use super::wire::{Wire, begins, start};
 use crate::{
-    chromium::Browser,
-    data_browser::wait_for,
-    running::{Server, expect_exit, text},
+    support::{
+        chromium::Browser,
+        running::{Server, expect_exit, text},
+    },
+    web::data_browser::wait_for,
 };
 
 fn get(server: &Server, path: &str) -> Value {

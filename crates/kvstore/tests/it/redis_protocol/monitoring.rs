@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::wire::{Wire, port, start};
-use crate::running::{eventually, expect_exit, run};
+use crate::support::running::{eventually, expect_exit, run};
 
 fn field(info: &str, name: &str) -> u64 {
     let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok());

@@ -3,7 +3,7 @@
 use std::{path::Path, process::Command};
 
 use super::wire::{Wire, port, start};
-use crate::running::{Server, expect_exit, run};
+use crate::support::running::{Server, expect_exit, run};
 
 /// Runs a script in a folder that outlives the test, for what it installs. `$0` is the folder of the programs' tests.
 fn in_environment(name: &str, server: &Server, script: &str) {
@@ -67,7 +67,7 @@ fn redis_benchmark_runs_without_an_error() {
         .args("-q -n 1600 -c 10 -P 16 -t ping,set,get,incr,mset,hset".split(' '));
     let output = run(benchmark, b"");
     assert_eq!(expect_exit(&output, 0).matches("requests per second").count(), 7);
-    assert_eq!(crate::running::text(&output.stderr), "");
+    assert_eq!(crate::support::running::text(&output.stderr), "");
     let counted: u64 = Wire::to(&server).ask("GET counter:__rand_int__").parse().expect("a number");
     assert!(counted >= 1_600, "{counted} increments");
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::wire::{Reply, Wire, begins, start, words};
-use crate::running::{eventually, expect_exit};
+use crate::support::running::{eventually, expect_exit};
 
 #[test]
 fn what_one_protocol_writes_the_other_reads() {

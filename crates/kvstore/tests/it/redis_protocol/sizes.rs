@@ -1,7 +1,7 @@
 //! Commands and pipelines that are larger than a batch, a snapshot or the buffers of a socket.
 
 use super::wire::{Reply, Wire, begins, encode, start, words};
-use crate::running::eventually;
+use crate::support::running::eventually;
 
 /// Spring, Nextcloud and cachelib clear a cache so.
 #[test]

@@ -8,7 +8,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::running::{DEADLINE, Server};
+use crate::support::running::{DEADLINE, Server};
 
 pub(super) const LISTEN: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
 

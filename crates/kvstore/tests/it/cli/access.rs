@@ -1,0 +1,101 @@
+//! Tokens as an operator handles them: made, used and revoked on the command line, the first one in a file, and what the log tells of them.
+
+use std::process::Output;
+
+use rustix::process::Signal;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+
+/// Runs a command of the client with a token.
+fn client(server: &Server, token: &str, arguments: &[&str]) -> Output {
+    let mut command = kvstore(arguments);
+    command.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", token);
+    run(command, b"")
+}
+
+#[test]
+fn tokens_are_made_used_and_revoked() {
+    let dir = TempDir::new().expect("a directory");
+    let data = dir.path().join("data");
+    let server = Server::start_with(&data, &["--log", "info,requests=debug"], &[("KVSTORE_TOKEN", "first")]);
+
+    let made = client(&server, "first", &["token", "create", "web", "--rights", "read,write", "--prefix", "web:"]);
+    let token = expect_exit(&made, 0).trim().to_owned();
+    expect_exit(&client(&server, &token, &["put", "web:a", "1"]), 0);
+    assert_eq!(expect_exit(&client(&server, &token, &["get", "web:a"]), 0), "1");
+    let refused = client(&server, &token, &["put", "other", "1"]);
+    assert!(!refused.status.success() && text(&refused.stderr).contains("HTTP 403"), "{}", text(&refused.stderr));
+
+    let listed = expect_exit(&client(&server, "first", &["token", "list"]), 0);
+    assert!(listed.contains("web:") && !listed.contains(&token), "{listed}");
+    expect_exit(&client(&server, "first", &["token", "revoke", "web"]), 0);
+    assert!(!client(&server, &token, &["get", "web:a"]).status.success(), "a revoked token is good");
+
+    let said = server.stop();
+    assert!(!said.contains(&token), "the log holds a token: {said}");
+    let events: Vec<Value> = said.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let logged = |holds: &dyn Fn(&Value) -> bool| events.iter().any(holds);
+    assert!(
+        logged(&|event| {
+            event["target"] == "requests"
+                && event["token"] == "web"
+                && event["method"] == "PUT"
+                && event["path"].as_str().is_some_and(|path| path.contains("web%3Aa"))
+                && event["status"] == 201
+                && event["peer"].as_str().is_some_and(|peer| peer.starts_with("127.0.0.1:"))
+        }),
+        "the put is not in {said}"
+    );
+    assert!(logged(&|event| event["by"] == "-"), "nobody made the token by {said}");
+}
+
+#[test]
+fn a_token_reads_here_and_writes_there() {
+    let dir = TempDir::new().expect("a directory");
+    let server = Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "first")]);
+    let create =
+        |arguments: &str| client(&server, "first", &["token", "create", "ada"].into_iter().chain(arguments.split(' ')).collect::<Vec<_>>());
+    for wrong in ["--grant read=", "--grant read:team/", "--grant read --prefix team/"] {
+        expect_exit(&create(wrong), 2);
+    }
+    let token = expect_exit(&create("--rights read --prefix team/ --grant write=team/a=1, --grant metrics"), 0).trim().to_owned();
+    expect_exit(&client(&server, &token, &["put", "team/a=1,x", "1"]), 0);
+    assert_eq!(expect_exit(&client(&server, &token, &["get", "team/a=1,x"]), 0), "1");
+    expect_exit(&client(&server, &token, &["put", "team/b", "1"]), 2);
+    for (token, verb) in [("first", "list"), (&*token, "show")] {
+        assert_eq!(expect_exit(&client(&server, token, &["token", verb]), 0), "ada\tread\tteam/\t-\t-\twrite\tteam/a=1,\tmetrics\t\n");
+    }
+    server.stop();
+}
+
+#[test]
+fn the_first_token_is_read_again_from_its_file() {
+    let dir = TempDir::new().expect("a directory");
+    let (data, file) = (dir.path().join("data"), dir.path().join("token"));
+    std::fs::write(&file, "old\n").expect("a file");
+    let path = file.to_str().expect("UTF-8");
+    let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN_FILE", path)]);
+    expect_exit(&client(&server, "old", &["put", "a", "1"]), 0);
+
+    std::fs::write(&file, "new\n").expect("a file");
+    server.signal(Signal::HUP);
+    eventually("the new token is good", || client(&server, "new", &["get", "a"]).status.success());
+    assert!(!client(&server, "old", &["get", "a"]).status.success(), "the old token is good still");
+    server.stop();
+}
+
+#[test]
+fn a_store_with_tokens_is_not_served_without_the_first() {
+    let dir = TempDir::new().expect("a directory");
+    let data = dir.path().join("data");
+    let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN", "first")]);
+    expect_exit(&client(&server, "first", &["token", "create", "web", "--rights", "read"]), 0);
+    server.stop();
+
+    let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
+    command.arg(&data);
+    let output = run(command, b"");
+    assert!(!output.status.success() && text(&output.stderr).contains("KVSTORE_TOKEN"), "{}", text(&output.stderr));
+}

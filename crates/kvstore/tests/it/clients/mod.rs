@@ -1,0 +1,5 @@
+//! The JavaScript, Python and generated clients, and their packages.
+
+mod generated;
+pub(crate) mod libraries;
+mod packages;

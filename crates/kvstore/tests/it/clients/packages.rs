@@ -1,0 +1,118 @@
+//! The clients as packages: what they hold, and the JavaScript one under TypeScript, CommonJS and a build of Next.js.
+
+use std::{net::TcpStream, path::Path, process::Command};
+
+use kvstore_testkit::free_port;
+use tempfile::TempDir;
+
+use crate::{
+    clients::libraries::{Program, folder, python_environment},
+    support::{
+        chromium::Browser,
+        running::{Server, eventually, expect_exit, run},
+    },
+};
+
+/// What a page without a build step loads of the JavaScript client, with gzip.
+const PAGE_BYTES_MAX: usize = 15_000;
+const TOKEN: &str = "a-token-of-20-letters";
+
+/// A script in a folder, whose `bin/` comes first on the PATH, with the server in its environment.
+fn shell(place: &Path, server: &Server, script: &str) -> Command {
+    let mut command = Command::new("bash");
+    command.args(["-eo", "pipefail", "-c", &format!("PATH=$PWD/bin:$PATH\n{script}")]).current_dir(place);
+    command.env("KVSTORE", env!("CARGO_BIN_EXE_kvstore")).env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", TOKEN);
+    command.env("CLIENTS", folder(".")).env("NEXT_TELEMETRY_DISABLED", "1");
+    command
+}
+
+fn server_with_token(dir: &TempDir) -> Server {
+    Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", TOKEN)])
+}
+
+#[test]
+fn the_packages_hold_licence_and_readme_load_quickly_and_work_outside_the_checkout() {
+    let dir = TempDir::new().expect("a directory");
+    let server = server_with_token(&dir);
+    let said = |script: &str| {
+        let mut command = shell(dir.path(), &server, script);
+        command.env("PYTHON", python_environment().join("bin/python"));
+        expect_exit(&run(command, b""), 0)
+    };
+    // What npm and pip do with them.
+    said(
+        r#""$CLIENTS/../scripts/package-clients.sh" .
+        mkdir -p node_modules/@kvstore/client
+        tar -xzf kvstore-client-*.tgz -C node_modules/@kvstore/client --strip-components 1
+        "$PYTHON" -m pip install --quiet --disable-pip-version-check --no-deps --target python kvstore_client-*.whl
+        for licence in node_modules/@kvstore/client/LICENSE python/*.dist-info/licenses/LICENSE; do cmp "$licence" "$CLIENTS/../LICENSE"; done
+        grep -q '^# kvstore for JavaScript' node_modules/@kvstore/client/README.md
+        grep -q '^# kvstore for Python' python/*.dist-info/METADATA"#,
+    );
+    // `dist/cjs` is what Jest and Node.js before 20.19 are given for `require`.
+    let uses = r#"count='new KvStore(process.env.KVSTORE_URL, { token: process.env.KVSTORE_TOKEN }).increment("k")'
+        for name in @kvstore/client ./node_modules/@kvstore/client/dist/kvstore.js; do
+            node --input-type=module -e "import { KvStore } from '$name'; await $count"
+        done
+        for name in @kvstore/client ./node_modules/@kvstore/client/dist/cjs/kvstore.js; do
+            node -e "const { KvStore } = require('$name'); $count"
+        done
+        PYTHONPATH=python "$PYTHON" -c 'from os import environ as e; from kvstore_client import KvStore
+print(KvStore(e["KVSTORE_URL"], token=e["KVSTORE_TOKEN"]).get("k").value)'"#;
+    assert_eq!(said(uses), "4\n");
+    let bytes: usize = said("gzip -n <node_modules/@kvstore/client/dist/kvstore.js | wc -c").trim().parse().expect("a number");
+    assert!(bytes <= PAGE_BYTES_MAX, "a page loads {bytes} bytes");
+    server.stop();
+}
+
+/// One test, since all parts need the same tools, which are installed once.
+#[test]
+fn the_javascript_client_type_checks_and_a_built_page_of_next_js_shows_the_value_of_now() {
+    let dir = TempDir::new().expect("a directory");
+    let server = server_with_token(&dir);
+    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients-node");
+    std::fs::create_dir_all(&place).expect("a folder");
+    let said = |script: &str| expect_exit(&run(shell(&place, &server, script), b""), 0);
+    said(r#""$CLIENTS/js/test/consumer/install.sh" ."#);
+    said(
+        r#"exec >&2
+        oxlint --deny-warnings --no-ignore client/*.*js client/test app
+        tsc --noEmit --strict --module node16 --target es2022 --typeRoots none types.mts types.cts
+        node --no-experimental-require-module -e 'require("@kvstore/client").KvStore.name, require("@kvstore/client/react").useLive.name'
+        node --test --test-name-pattern 'through a proxy' client/test/outages.test.js"#,
+    );
+
+    said(r#""$KVSTORE" put motto 'of the build'; node node_modules/next/dist/bin/next build >&2; "$KVSTORE" put motto 'of the start'"#);
+    let port = free_port().expect("a port");
+    let start = format!("exec node node_modules/next/dist/bin/next start --hostname 127.0.0.1 --port {port} >/dev/null");
+    let _next = Program::start(shell(&place, &server, &start));
+    eventually("Next.js listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+    let url = format!("http://127.0.0.1:{port}");
+    let page = said(&format!("curl -sSf {url}"));
+    assert!(page.contains("<h1>of the start</h1>"), "{page}");
+    said(r#""$KVSTORE" put motto 'of now'"#);
+
+    let browser = Browser::start();
+    browser.open(&format!("{url}/relative"));
+    browser.wait("the answer to a client without a token", "document.body.innerText === 'unauthorized'");
+    browser.open(&url);
+    browser.wait("the value of now", "document.querySelector('h1').innerText === 'of now'");
+    browser.wait("hydration", "Object.keys(document.forms[0]).some((name) => name.startsWith('__react'))");
+    browser.type_in("[name=name]", "ada");
+    browser.click("#enter");
+    browser.type_in("[name=title]", "from the page");
+    browser.run(
+        r#"const chosen = new DataTransfer();
+        chosen.items.add(new File(['<svg xmlns="http://www.w3.org/2000/svg" width="7" height="7"/>'], 'a.svg', { type: 'image/svg+xml' }));
+        document.querySelector('[name=picture]').files = chosen.files;"#,
+    );
+    browser.click("#add");
+    browser.wait("the picture", "document.querySelector('li img')?.naturalWidth === 7");
+    said(r#""$KVSTORE" put todo/bob/1 '{"title": "from elsewhere", "done": false}' --content-type application/json"#);
+    browser.click("li input");
+    let shown = "[...document.querySelectorAll('li')].map((item) => [item.innerText.trim(), item.querySelector('input').checked]).join()";
+    browser.wait("both changes", &format!("{shown} === 'from the page,true,from elsewhere,false'"));
+    browser.picture("next-todos");
+    drop(browser);
+    server.stop();
+}

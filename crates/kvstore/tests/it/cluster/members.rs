@@ -1,0 +1,165 @@
+//! `kvstore cluster`: a store with data becomes a cluster, loses a node, gets another one, and goes on with what is left of it.
+
+use crate::support::{
+    cluster_nodes::Nodes,
+    running::{Server, eventually, expect_exit, kvstore, run, text},
+};
+
+/// Id, URL and role of each node, as one of them tells.
+fn members(server: &Server) -> Vec<[String; 3]> {
+    let listed = server.client(&["cluster", "status"], b"");
+    let lines = text(&listed.stdout);
+    let fields = |line: &str| line.split('\t').map(str::to_owned).collect::<Vec<_>>();
+    let mut members: Vec<_> = lines.lines().filter_map(|line| fields(line).first_chunk().cloned()).collect();
+    members.sort_by(|one: &[String; 3], other| one[1].cmp(&other[1]));
+    members
+}
+
+fn id_of(server: &Server, address: &str) -> String {
+    let [id, ..] = members(server).into_iter().find(|[_, url, _]| url.ends_with(address)).expect("a node with this address");
+    id
+}
+
+fn export(server: &Server) -> String {
+    let exported = server.client(&["export"], b"");
+    assert!(exported.status.success(), "{}; the server: {}", text(&exported.stderr), server.said());
+    text(&exported.stdout)
+}
+
+fn has_all_with_a_voice(server: &Server, count: usize) -> bool {
+    let members = members(server);
+    members.len() == count && members.iter().all(|[_, _, role]| role != "learner")
+}
+
+#[test]
+fn a_store_with_data_becomes_a_cluster_and_outlives_its_first_node() {
+    let nodes = Nodes::new(4);
+    let alone = Server::start(&nodes.data(0), &[]);
+    expect_exit(&alone.client(&["import", "-"], b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"b\",\"value\":[2]}\n"), 0);
+    let before = export(&alone);
+    alone.stop();
+
+    let refused = kvstore(&["serve", "--listen", &nodes.address(0), "--data-dir"]);
+    let refused = run(
+        {
+            let mut refused = refused;
+            refused.arg(nodes.data(0)).env("REPLICA_NODES", "n1,n2,n3");
+            refused
+        },
+        b"",
+    );
+    expect_exit(&refused, 3);
+    assert!(text(&refused.stderr).contains("kvstore cluster init"), "{}", text(&refused.stderr));
+
+    nodes.offline("init", 0, 0);
+    assert!(nodes.offline("init", 0, 3).contains("belongs to a node of a cluster"));
+    let first = nodes.start(0, &[0, 1, 2]);
+    assert_eq!(export(&first), before, "it serves alone until the others are there");
+    let (second, third) = (nodes.start(1, &[0, 1, 2]), nodes.start(2, &[0, 1, 2]));
+    eventually("the cluster has three nodes", || has_all_with_a_voice(&first, 3));
+    for node in [&second, &third] {
+        assert_eq!(export(node), before);
+    }
+
+    // The machine of the first one is lost, and a new one comes.
+    let lost = id_of(&second, &nodes.address(0));
+    drop(first);
+    let fourth = nodes.start(3, &[1, 2, 3]);
+    eventually("another node leads", || members(&second).iter().any(|[id, _, role]| role == "leader" && *id != lost));
+    expect_exit(&second.client(&["cluster", "replace", &lost, &nodes.address(3)], b""), 0);
+    expect_exit(&fourth.client(&["put", "c", "3"], b""), 0);
+    assert!(has_all_with_a_voice(&fourth, 3), "{:?}", members(&fourth));
+    assert!(export(&fourth).starts_with(&before));
+
+    // The lost one was only switched off. It keeps out, and says what is to be done.
+    let returned = nodes.start(0, &[0, 1, 2]);
+    returned.wait_for("this node was removed from its cluster");
+    expect_exit(&returned.client(&["put", "d", "4", "--timeout", "10"], b""), 2);
+    assert!(text(&returned.client(&["health"], b"").stdout).contains("an empty data directory"));
+    drop(returned);
+
+    for (arguments, reason) in [
+        (&["add", &nodes.address(3)][..], "a part of this cluster already"),
+        (&["remove", "00000000000000ff"], "there is no node 00000000000000ff"),
+        (&["remove", "the second one"], "16 hexadecimal digits"),
+        (&["replace", &lost, &nodes.address(3)], "there is no node"),
+    ] {
+        let refused = third.client(&[&["cluster"], arguments].concat(), b"");
+        expect_exit(&refused, 2);
+        assert!(text(&refused.stderr).contains(reason), "{}", text(&refused.stderr));
+    }
+    let leader = members(&third).into_iter().find(|[_, _, role]| role == "leader").expect("a leader");
+    expect_exit(&third.client(&["cluster", "remove", &leader[0]], b""), 0);
+    let rest = [(&second, 1), (&third, 2), (&fourth, 3)].into_iter().find(|(_, node)| !leader[1].ends_with(&nodes.address(*node)));
+    eventually("two nodes are left", || has_all_with_a_voice(rest.expect("a node that stays").0, 2));
+}
+
+#[test]
+fn one_node_of_three_goes_on_as_a_new_cluster() {
+    let nodes = Nodes::new(3);
+    let running: Vec<_> = (0..3).map(|node| nodes.start(node, &[0, 1, 2])).collect();
+    eventually("the cluster is made", || running[0].client(&["put", "a", "1"], b"").status.success());
+    let before = export(&running[2]);
+    assert!(nodes.offline("recover", 2, 3).contains("in use"));
+    drop(running);
+
+    nodes.offline("recover", 2, 0);
+    let survivor = nodes.start(2, &[0, 1, 2]);
+    assert_eq!(export(&survivor), before);
+    // One of the others comes back after all: it stays out, with what it has.
+    let returned = nodes.start(0, &[0, 1, 2]);
+    expect_exit(&survivor.client(&["put", "b", "2"], b""), 0);
+    expect_exit(&returned.client(&["get", "b", "--timeout", "10"], b""), 2);
+    returned.wait_for("is a part of another cluster");
+    drop(returned);
+    for node in 0..2 {
+        std::fs::remove_dir_all(nodes.data(node)).expect("removable");
+    }
+    let others = [nodes.start(0, &[0, 1, 2]), nodes.start(1, &[0, 1, 2])];
+    eventually("the cluster has three nodes again", || has_all_with_a_voice(&survivor, 3));
+    for node in &others {
+        assert_eq!(export(node), export(&survivor));
+    }
+}
+
+/// It was taken for a store without files of its own, and made none without a word.
+#[test]
+fn a_node_of_a_cluster_makes_its_scheduled_backups() {
+    let (nodes, backups) = (Nodes::new(3), tempfile::TempDir::new().expect("a directory"));
+    Server::start(&nodes.data(0), &[]).stop();
+    nodes.offline("init", 0, 0);
+    let node = nodes.start_with(0, &[0, 1, 2], &["--backup-dir", backups.path().to_str().expect("UTF-8")]);
+    node.wait_for("a backup was made and found sound");
+    let copy = std::fs::read_dir(backups.path()).expect("readable").next().expect("a backup").expect("readable").path();
+    expect_exit(&run(kvstore(&["check", copy.to_str().expect("UTF-8")]), b""), 0);
+    node.stop();
+}
+
+#[test]
+fn a_check_reads_the_log_of_a_clusters_node_too() {
+    let nodes = Nodes::new(3);
+    Server::start(&nodes.data(0), &[]).stop();
+    nodes.offline("init", 0, 0);
+    let node = nodes.start(0, &[0, 1, 2]);
+    expect_exit(&node.client(&["put", "a", "1"], b""), 0);
+    node.stop();
+    let check = || run(kvstore(&["check", nodes.data(0).to_str().expect("UTF-8")]), b"");
+    expect_exit(&check(), 0);
+    std::fs::remove_file(nodes.data(0).join("raft/MARK")).expect("removable");
+    let damaged = check();
+    expect_exit(&damaged, 4);
+    assert!(text(&damaged.stdout).contains("the cluster's log"), "{}", text(&damaged.stdout));
+}
+
+/// The log kept request bodies alive, and with them all memory for requests.
+#[test]
+fn a_node_with_little_memory_goes_on_taking_writes() {
+    let nodes = Nodes::new(3);
+    Server::start(&nodes.data(0), &[]).stop();
+    nodes.offline("init", 0, 0);
+    let node = nodes.start_with(0, &[0, 1, 2], &["--memory-mb", "64"]);
+    let large = "v".repeat(1 << 20);
+    for number in 0..24 {
+        expect_exit(&node.client(&["put", &format!("large-{number}"), "-"], large.as_bytes()), 0);
+    }
+}

@@ -1,0 +1,11 @@
+//! Raft clusters of real server processes.
+
+mod faults;
+mod feed;
+mod growth;
+mod members;
+mod runbook;
+mod stalls;
+mod status;
+mod tls_examples;
+mod upgrade;

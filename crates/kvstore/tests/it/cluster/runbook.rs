@@ -1,0 +1,319 @@
+//! The table "When a node is gone" of `docs/cluster.md`: each row has a test, which types the row's commands as they stand and in their order.
+
+#![expect(clippy::indexing_slicing, reason = "a test names the nodes that it has started")]
+
+use std::{
+    collections::VecDeque,
+    fs,
+    path::Path,
+    process::{Command, Output},
+};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::{
+    cluster_nodes::Nodes,
+    running::{Server, eventually, expect_exit, kvstore, run, text},
+};
+
+const PAGE: &str = include_str!("../../../../../docs/cluster.md");
+const ALL: [usize; 3] = [0, 1, 2];
+
+/// The first and the second cell of each row.
+fn rows() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let section = PAGE.split_once("\n## When a node is gone\n").expect("the section").1.split("\n## ").next().unwrap_or_default();
+    section.lines().filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |")?.split_once(" | ")).skip(1)
+}
+
+/// The commands of a row that were not typed yet. None may be left at the end of its test.
+struct Row(VecDeque<&'static str>);
+
+impl Row {
+    fn of(title: &str) -> Self {
+        let (_, steps) = rows().find(|(first, _)| *first == title).expect("a row with this title");
+        Self(steps.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("kvstore ")).collect())
+    }
+
+    /// The next command, with values for its words in capitals.
+    fn next(&mut self, values: &[(&str, &str)]) -> Vec<String> {
+        let word = |word: &'static str| {
+            let value = values.iter().find(|(name, _)| *name == word).map(|(_, value)| *value);
+            assert!(value.is_some() || !word.bytes().all(|byte| byte.is_ascii_uppercase()), "no value for {word}");
+            value.unwrap_or(word).to_owned()
+        };
+        self.0.pop_front().expect("one more command in the row").split(' ').map(word).collect()
+    }
+
+    /// Types the next command for a server, until it succeeds: an election may be under way. Returns its output.
+    fn succeed(&mut self, at: &Server, values: &[(&str, &str)]) -> String {
+        let (words, mut output) = (self.next(values), None);
+        eventually(&words.join(" "), || {
+            let typed: &Output = output.insert(type_at(at, &words));
+            eprint!("{}", text(&typed.stderr));
+            typed.status.success()
+        });
+        text(&output.expect("an output").stdout)
+    }
+
+    /// Types the next command, which needs no server.
+    fn offline(&mut self, values: &[(&str, &str)]) {
+        let mut command = kvstore(&[]);
+        command.args(self.next(values));
+        expect_exit(&run(command, b""), 0);
+    }
+
+    /// The last two commands of the rows whose cure is an empty node.
+    fn replace(&mut self, cluster: &mut Cluster, node: usize) {
+        cluster.servers[node] = None;
+        fs::remove_dir_all(cluster.nodes.data(node)).expect("removable");
+        cluster.start(node);
+        let (other, url) = (cluster.at((node + 1) % 3), cluster.url(node));
+        let lost = id_in(&self.succeed(other, &[]), &url);
+        self.succeed(other, &[("ID", &lost), ("URL", &url)]);
+        cluster.assert_whole();
+    }
+}
+
+impl Drop for Row {
+    fn drop(&mut self) {
+        assert!(self.0.is_empty() || std::thread::panicking(), "commands of the row were not typed: {:?}", self.0);
+    }
+}
+
+fn type_at(server: &Server, words: &[String]) -> Output {
+    server.client(&words.iter().map(String::as_str).collect::<Vec<_>>(), b"")
+}
+
+/// The id in the line of a status that has this URL.
+fn id_in(status: &str, url: &str) -> String {
+    let line = status.lines().find(|line| line.split('\t').nth(1) == Some(url));
+    line.and_then(|line| line.split('\t').next()).expect("a node with this URL").to_owned()
+}
+
+fn utf8(path: &Path) -> &str {
+    path.to_str().expect("UTF-8")
+}
+
+/// Three nodes that hold the entry `k`.
+struct Cluster {
+    servers: [Option<Server>; 3],
+    nodes: Nodes,
+}
+
+impl Cluster {
+    fn new(arguments: &[&str]) -> Self {
+        let nodes = Nodes::new(4);
+        let cluster = Self { servers: ALL.map(|node| Some(nodes.start_with(node, &ALL, arguments))), nodes };
+        cluster.put(0, "k");
+        cluster.assert_whole();
+        cluster
+    }
+
+    fn at(&self, node: usize) -> &Server {
+        self.servers[node].as_ref().expect("a running node")
+    }
+
+    fn url(&self, node: usize) -> String {
+        format!("http://{}", self.nodes.address(node))
+    }
+
+    fn start(&mut self, node: usize) {
+        self.restart(node, &[]);
+    }
+
+    fn restart(&mut self, node: usize, arguments: &[&str]) {
+        self.stop(node);
+        self.servers[node] = Some(self.nodes.start_with(node, &ALL, arguments));
+    }
+
+    fn stop(&mut self, node: usize) {
+        self.servers[node].take().map(Server::stop);
+    }
+
+    fn put(&self, node: usize, key: &str) {
+        eventually("a write", || self.at(node).client(&["put", key, "v"], b"").status.success());
+    }
+
+    fn leader(&self) -> usize {
+        let leads = |node: &usize| self.at(*node).http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200");
+        let mut leader = None;
+        eventually("a leader", || {
+            leader = ALL.into_iter().find(leads);
+            leader.is_some()
+        });
+        leader.expect("a leader")
+    }
+
+    /// Three voting members, each of which serves the entry. `--check` would also fail for a busy disk.
+    fn assert_whole(&self) {
+        for node in ALL {
+            eventually("three voting members", || {
+                let status = text(&self.at(node).client(&["cluster", "status"], b"").stdout);
+                eprint!("{status}");
+                status.lines().count() == 3 && !status.contains("\tlearner\t")
+            });
+            eventually("the entry", || text(&self.at(node).client(&["get", "k"], b"").stdout) == "v");
+        }
+    }
+}
+
+#[test]
+fn each_row_has_a_test() {
+    let tests = include_str!("runbook.rs");
+    assert_eq!(rows().count(), tests.matches("Row::of(\"").count());
+    for (title, _) in rows() {
+        assert!(tests.contains(&format!("Row::of({title:?})")), "no test for {title:?}");
+    }
+}
+
+#[test]
+fn a_lost_machine_is_replaced() {
+    Row::of("A machine or its disk is lost").replace(&mut Cluster::new(&[]), 1);
+}
+
+#[test]
+fn a_node_without_its_log_refuses_to_start_and_is_replaced() {
+    let mut cluster = Cluster::new(&[]);
+    cluster.stop(1);
+    fs::remove_dir_all(cluster.nodes.data(1).join("raft")).expect("removable");
+    expect_exit(&run(cluster.nodes.command(1, &ALL), b""), 4);
+    Row::of("A node refuses to start, with exit code 4").replace(&mut cluster, 1);
+}
+
+#[test]
+fn a_node_that_was_put_back_is_refused_and_replaced() {
+    let (mut cluster, images) = (Cluster::new(&[]), TempDir::new().expect("a directory"));
+    let copy = |from: &Path, to: &Path| assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
+    let node = (cluster.leader() + 1) % 3;
+    let (data, image) = (cluster.nodes.data(node), images.path().join("image"));
+    cluster.stop(node);
+    copy(&data, &image);
+    // Only a leader that had the node's acknowledgement can know, and a busy machine may cause an election.
+    eventually("the node is refused", || {
+        cluster.start(node);
+        ["later", "still later"].into_iter().for_each(|key| cluster.put(node, key));
+        cluster.stop(node);
+        fs::remove_dir_all(&data).expect("removable");
+        copy(&image, &data);
+        cluster.start(node);
+        let is_refused = || cluster.at(node).http_get("/kv-store/v1/health/").contains("went back");
+        eventually("it is refused, or serves", || is_refused() || cluster.at(node).client(&["get", "later"], b"").status.success());
+        is_refused()
+    });
+    assert!(cluster.at(node).http_get("/readyz").starts_with("HTTP/1.1 503"));
+    Row::of("A node's disk was put back from an image").replace(&mut cluster, node);
+}
+
+#[test]
+fn without_a_majority_stale_reads_go_on_until_it_is_back() {
+    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("A majority is gone for a while"));
+    cluster.servers[1..].fill_with(|| None);
+    eventually("the node is not ready", || cluster.at(0).http_get("/readyz").starts_with("HTTP/1.1 503"));
+    assert!(cluster.at(0).http_get("/kv-store/v1/kv/k/?consistency=stale").starts_with("HTTP/1.1 200"));
+    expect_exit(&cluster.at(0).client(&["put", "refused", "v"], b""), 2);
+    cluster.start(1);
+    cluster.put(0, "again");
+    cluster.start(2);
+    row.succeed(cluster.at(0), &[]);
+}
+
+#[test]
+fn a_majority_that_is_lost_for_good_is_recovered_from_one_node() {
+    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("A majority is lost for good"));
+    cluster.servers[1..].fill_with(|| None);
+    let health: Value = serde_json::from_slice(&type_at(cluster.at(0), &row.next(&[])).stdout).expect("JSON");
+    assert_eq!(health["storage"]["applied_revision"], 1, "{health}");
+    cluster.stop(0);
+    row.offline(&[("DIR", utf8(&cluster.nodes.data(0)))]);
+    cluster.start(0);
+    cluster.put(0, "alone");
+    (1..3).for_each(|node| fs::remove_dir_all(cluster.nodes.data(node)).expect("removable"));
+    for node in 1..3 {
+        cluster.start(node);
+    }
+    cluster.assert_whole();
+}
+
+#[test]
+fn a_cluster_is_made_from_a_backup() {
+    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("All nodes are lost"));
+    let backups = TempDir::new().expect("a directory");
+    let backup = backups.path().join("backup");
+    eventually("a backup", || cluster.at(1).client(&["backup", utf8(&backup)], b"").status.success());
+    cluster = Cluster { servers: Default::default(), nodes: Nodes::new(3) };
+    let (data, url) = (cluster.nodes.data(0), cluster.url(0));
+    let values = [("BACKUP", utf8(&backup)), ("DIR", utf8(&data)), ("URL", &url)];
+    row.offline(&values);
+    row.offline(&values);
+    ALL.into_iter().for_each(|node| cluster.start(node));
+    cluster.assert_whole();
+}
+
+#[test]
+fn a_node_moves_to_a_new_address_with_its_data() {
+    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("A node has a new address or name"));
+    let id = id_in(&text(&cluster.at(0).client(&["cluster", "status"], b"").stdout), &cluster.url(2));
+    cluster.stop(2);
+    fs::rename(cluster.nodes.data(2), cluster.nodes.data(3)).expect("movable");
+    cluster.servers[2] = Some(cluster.nodes.start(3, &[0, 1, 3]));
+    cluster.put(2, "before the command");
+    row.succeed(cluster.at(0), &[("URL", &cluster.url(3))]);
+    cluster.assert_whole();
+    assert_eq!(id_in(&text(&cluster.at(0).client(&["cluster", "status"], b"").stdout), &cluster.url(3)), id);
+}
+
+#[test]
+fn the_secret_is_changed_while_all_nodes_stay_together() {
+    let [old, new] = ["the-old-secret-0123456789", "the-new-secret-0123456789"];
+    let (mut cluster, mut row) = (Cluster::new(&["--cluster-secret", old]), Row::of("The secret has to change"));
+    let (check, (_, steps)) = (row.next(&[]), rows().find(|(title, _)| title.contains("secret")).expect("the row"));
+    let rounds: Vec<_> = steps.split('`').filter(|code| code.starts_with("--cluster-secret")).collect();
+    assert_eq!(rounds.len(), 3, "{steps}");
+    for flags in rounds {
+        let flags = flags.replace("OLD", old).replace("NEW", new);
+        for node in ALL {
+            cluster.restart(node, &flags.split(' ').collect::<Vec<_>>());
+            cluster.put(node, "during");
+            eventually("all are sound", || type_at(cluster.at(node), &check).status.success());
+        }
+    }
+}
+
+#[test]
+fn the_lead_is_taken_from_a_sick_leader() {
+    let (cluster, mut row) = (Cluster::new(&[]), Row::of("The leader is sick"));
+    let sound = (cluster.leader() + 1) % 3;
+    let id = id_in(&row.succeed(cluster.at(sound), &[]), &cluster.url(sound));
+    let words = row.next(&[("ID", &id)]);
+    eventually("the chosen node leads", || type_at(cluster.at(sound), &words).status.success() && cluster.leader() == sound);
+}
+
+/// A floor above the size of the disk stands in for a full one. `make torture-cluster` fills real disks.
+#[test]
+fn writes_go_on_beside_a_node_with_a_full_disk() {
+    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("One node's disk is full"));
+    let full = cluster.leader();
+    cluster.restart(full, &["--free-space-floor-mb", "1000000000"]);
+    ALL.into_iter().for_each(|node| cluster.put(node, "beside"));
+    let status = row.next(&[]);
+    eventually("the status names the full disk", || {
+        let listed = text(&type_at(cluster.at((full + 1) % 3), &status).stdout);
+        listed.lines().any(|line| line.contains(&cluster.url(full)) && line.contains("disk"))
+    });
+    cluster.start(full);
+    cluster.assert_whole();
+}
+
+#[test]
+fn backups_go_on_without_a_node_where_all_make_them() {
+    let (backups, mut row) = (TempDir::new().expect("a directory"), Row::of("The node that makes the backups is gone"));
+    let serve = row.next(&[("DIR", utf8(backups.path()))]);
+    let flags = serve.iter().skip(1).map(String::as_str).chain(["--backup-every", "1"]);
+    let mut cluster = Cluster::new(&flags.collect::<Vec<_>>());
+    cluster.servers[0] = None;
+    let made = |node| cluster.at(node).said().matches("a backup was made and found sound").count();
+    for (node, before) in [(1, made(1)), (2, made(2))] {
+        eventually("two more backups", || made(node) > before + 1);
+    }
+}

@@ -1,0 +1,114 @@
+//! Real nodes whose log's sync stands still, by the preloaded library of the torture tool: memory and log keep their limits.
+
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use crate::support::{
+    cluster_nodes::Nodes,
+    running::{Server, eventually, expect_exit, run},
+};
+
+const NODES: [usize; 3] = [0, 1, 2];
+const MEMORY_MIB: u64 = 64;
+
+/// Whether a PUT is acknowledged in time.
+pub(crate) fn put(address: &str, key: &str, value: &[u8], limit: Duration) -> bool {
+    let answer = TcpStream::connect(address).and_then(|mut stream| {
+        stream.set_read_timeout(Some(limit))?;
+        stream.set_write_timeout(Some(limit))?;
+        let headers = "Host: localhost\r\nConnection: close\r\nPrefer: return=minimal\r\nContent-Type: application/octet-stream";
+        write!(stream, "PUT /kv-store/v1/kv/{key}/ HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n", value.len())?;
+        stream.write_all(value)?;
+        let mut status = [0; 10];
+        stream.read_exact(&mut status).map(|()| status)
+    });
+    answer.is_ok_and(|status| &status == b"HTTP/1.1 2")
+}
+
+pub(crate) fn log_mib(data: &Path) -> u64 {
+    let files = fs::read_dir(data.join("raft")).into_iter().flatten().flatten();
+    files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>() >> 20
+}
+
+/// Compiles the torture tool's library, and returns its path.
+pub(crate) fn compile_shim(nodes: &Nodes) -> PathBuf {
+    let (source, library) =
+        (Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/torture/shim/fail.c"), nodes.data(0).with_extension("so"));
+    let mut compile = Command::new("cc");
+    compile.args(["-shared", "-fPIC", "-o"]).args([&library, &source]);
+    expect_exit(&run(compile, b""), 0);
+    library
+}
+
+struct Cluster {
+    running: Vec<Server>,
+    nodes: Nodes,
+}
+
+impl Cluster {
+    fn start() -> Self {
+        let nodes = Nodes::new(3);
+        let library = compile_shim(&nodes);
+        let start = |node: usize| {
+            let mut command = nodes.command(node, &NODES);
+            command.args(["--memory-mb", &MEMORY_MIB.to_string(), "--changes-kept-mb", "0"]);
+            command.env("LD_PRELOAD", &library).env("TORTURE_TRIGGER", trigger(&nodes, node));
+            Server::start_command(command)
+        };
+        let cluster = Self { running: NODES.map(start).into(), nodes };
+        NODES.into_iter().for_each(|node| cluster.write(node, "first", b"1"));
+        cluster
+    }
+
+    fn leader(&self) -> usize {
+        let mut leader = None;
+        eventually("a node leads", || {
+            leader = self.running.iter().position(|node| node.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 "));
+            leader.is_some()
+        });
+        leader.expect("just found")
+    }
+
+    fn write(&self, node: usize, key: &str, value: &[u8]) {
+        eventually("a write is taken", || put(&self.nodes.address(node), key, value, Duration::from_secs(10)));
+    }
+}
+
+fn trigger(nodes: &Nodes, node: usize) -> PathBuf {
+    nodes.data(node).with_extension("trigger")
+}
+
+/// The follower held back its answer over a link that was alive, and the leader kept its log for that call until its own disk was full.
+#[test]
+fn a_follower_that_cannot_write_does_not_hold_the_log_of_its_leader() {
+    let cluster = Cluster::start();
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    fs::write(trigger(&cluster.nodes, follower), "stall").expect("writable");
+    (0..96).for_each(|_| cluster.write(leader, "ballast", &vec![0; 1 << 20]));
+    eventually("the leader deletes its first file", || log_mib(&cluster.nodes.data(leader)) < 64);
+    fs::remove_file(trigger(&cluster.nodes, follower)).expect("removable");
+    cluster.write(leader, "last", b"there");
+    eventually("the follower catches up", || cluster.running[follower].http_get("/kv-store/v1/kv/last/").starts_with("HTTP/1.1 200 "));
+}
+
+/// The others committed, and its memory grew by all that was written.
+#[test]
+fn a_leader_whose_sync_stands_still_keeps_to_its_memory() {
+    let cluster = Cluster::start();
+    let leader = cluster.leader();
+    fs::write(trigger(&cluster.nodes, leader), "stall").expect("writable");
+    // Writes end at the limit, or go on at another leader.
+    let (address, value) = (cluster.nodes.address(leader), vec![0; 1 << 20]);
+    let taken = (0..256).take_while(|_| put(&address, "ballast", &value, Duration::from_secs(3))).count();
+    let peak_mib = cluster.running[leader].memory_kib("VmHWM:") >> 10;
+    assert!(peak_mib <= MEMORY_MIB + 128, "{peak_mib} MiB of memory after {taken} MiB of writes");
+    fs::remove_file(trigger(&cluster.nodes, leader)).expect("removable");
+    cluster.write(leader, "last", b"1");
+}

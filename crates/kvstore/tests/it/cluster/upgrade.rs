@@ -1,0 +1,53 @@
+//! A cluster of an earlier binary is upgraded node by node, under writes. `make test-upgrade` builds that binary, and runs this.
+
+use std::{collections::BTreeSet, process::Command};
+
+use crate::{
+    cluster::status::wait_until_sound,
+    support::{
+        cluster_nodes::Nodes,
+        running::{Server, eventually, expect_exit},
+    },
+};
+
+const ALL: [usize; 3] = [0, 1, 2];
+
+#[test]
+#[ignore = "needs the binary of an earlier commit: make test-upgrade"]
+fn an_upgrade_goes_node_by_node_with_either_version_leading() {
+    let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY").expect("KVSTORE_TEST_EARLIER_BINARY names the earlier binary");
+    let nodes = Nodes::new(3);
+    let start_earlier = |node| {
+        let mut command = Command::new(&earlier);
+        command.env_clear();
+        Server::start_command(nodes.command_of(command, node, &ALL))
+    };
+    let mut written = BTreeSet::new();
+    // Each node takes writes, and then has all that were acknowledged.
+    let mut exercise = |running: &[Server]| {
+        for server in running {
+            let key = format!("k{:03}", written.len());
+            eventually("a write", || server.client(&["put", &key, "v"], b"").status.success());
+            written.insert(key);
+        }
+        for server in running {
+            let listed = expect_exit(&server.client(&["export"], b""), 0);
+            assert!(written.iter().all(|key| listed.contains(key)), "{listed}");
+        }
+    };
+    let mut running = Vec::from(ALL.map(start_earlier));
+    exercise(&running);
+    for upgraded in ALL {
+        running.remove(upgraded).stop();
+        exercise(&running);
+        running.insert(upgraded, nodes.start(upgraded, &ALL));
+        wait_until_sound(&running[upgraded]);
+        // A leader that stops hands over, so each mix is led by several of its nodes.
+        for node in ALL {
+            running.remove(node).stop();
+            exercise(&running);
+            running.insert(node, if node <= upgraded { nodes.start(node, &ALL) } else { start_earlier(node) });
+            exercise(&running);
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Checks that the documentation and the examples work as written.
+
+mod application;
+mod debian;
+pub(crate) mod prometheus;
+pub(crate) mod proxied;
+pub(crate) mod readme;
+mod reference;

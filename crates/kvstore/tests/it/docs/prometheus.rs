@@ -1,0 +1,146 @@
+//! The files for Prometheus and Grafana in `examples/`, with a real Prometheus: they name series that servers have, and alerts fire.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use kvstore_testkit::{Postgres, PostgresOptions, Prometheus, Redis};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::running::{Server, eventually, expect_exit, run, text};
+
+/// Names that break a rule of Prometheus and are kept for those who use them. A right one stands beside each.
+const KEPT: &[&str] = &["kvstore_engine_stall_microseconds_total"];
+
+pub(crate) fn examples() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples")
+}
+
+/// The configuration of the example, faster, and for these servers.
+fn watching(servers: &[&Server]) -> Prometheus {
+    let example = std::fs::read_to_string(examples().join("prometheus/prometheus.yml")).expect("the example");
+    let addresses: Vec<_> = servers.iter().map(|server| format!("{:?}", server.url.trim_start_matches("http://"))).collect();
+    let configuration = example.replace("\"127.0.0.1:8000\"", &addresses.join(", ")).replace("15s", "1s");
+    assert!(configuration.contains(&addresses.join(", ")), "the example names another address");
+    Prometheus::start(&configuration, &examples().join("prometheus/alerts.yml")).expect("Prometheus starts")
+}
+
+pub(crate) fn json(text: &str) -> Value {
+    serde_json::from_str(text).map_err(|error| format!("{error}: {text}")).expect("JSON")
+}
+
+/// All values of this name in a document, at any depth.
+fn all<'a>(document: &'a Value, name: &str, found: &mut Vec<&'a str>) {
+    match document {
+        Value::Object(members) => {
+            found.extend(members.get(name).and_then(Value::as_str));
+            members.values().for_each(|member| all(member, name, found));
+        }
+        Value::Array(items) => items.iter().for_each(|item| all(item, name, found)),
+        _ => {}
+    }
+}
+
+/// The series that an expression names.
+pub(crate) fn series(expression: &str) -> impl Iterator<Item = &str> {
+    let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    words.filter(|word| *word == "up" || word.starts_with("process_") || word.starts_with("kvstore_"))
+}
+
+/// Whether a series is left to the test of such a cluster.
+pub(crate) fn is_of_a_cluster_with_tls(series: &str) -> bool {
+    series.starts_with("kvstore_cluster_") || series.starts_with("kvstore_tls_")
+}
+
+#[test]
+fn alerts_fire_and_stay_silent_as_their_test_file_says() {
+    let mut promtool = std::process::Command::new("promtool");
+    promtool.args(["test", "rules"]).arg(examples().join("prometheus/alerts.test.yml"));
+    expect_exit(&run(promtool, b""), 0);
+}
+
+#[test]
+fn alerts_and_dashboard_name_series_that_servers_have() {
+    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let (database, redis) = (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
+    let dir = TempDir::new().expect("a directory");
+    let [backups, archive] = ["backups", "archive"].map(|name| {
+        std::fs::create_dir(dir.path().join(name)).expect("a directory");
+        dir.path().join(name).display().to_string()
+    });
+    let embedded = Server::start(&dir.path().join("data"), &["--backup-dir", &backups, "--archive", &archive]);
+    let environment = [("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", &redis.url())];
+    let cached = Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], &environment);
+    let prometheus = watching(&[&embedded, &cached]);
+
+    let rules = || json(&prometheus.get("/api/v1/rules").expect("an answer"));
+    let expressions = |rules: &Value| {
+        let mut queries = Vec::new();
+        all(rules, "query", &mut queries);
+        queries.into_iter().map(str::to_owned).collect::<Vec<_>>()
+    };
+    eventually("each rule was evaluated", || {
+        let rules = rules();
+        let (mut states, mut errors) = (Vec::new(), Vec::new());
+        all(&rules, "health", &mut states);
+        all(&rules, "lastError", &mut errors);
+        assert!(errors.iter().all(|error| error.is_empty()), "{errors:?}");
+        states.len() >= 10 && states.iter().all(|state| *state == "ok")
+    });
+    let dashboard = json(&std::fs::read_to_string(examples().join("grafana/kvstore.json")).expect("the dashboard"));
+    let mut shown = Vec::new();
+    all(&dashboard, "expr", &mut shown);
+    assert!(shown.len() >= 15, "the dashboard shows {shown:?}");
+    let shown = shown.into_iter().map(|query| query.replace("$__rate_interval", "1m").replace("$instance", ".*"));
+    let expressions: Vec<_> = expressions(&rules()).into_iter().chain(shown).collect();
+    for expression in &expressions {
+        let answer = json(&prometheus.query(expression).expect("an answer"));
+        assert_eq!(answer["status"], "success", "{expression}: {answer}");
+    }
+    let names: BTreeSet<_> = expressions.iter().flat_map(|expression| series(expression)).collect();
+    for name in names.into_iter().filter(|name| !is_of_a_cluster_with_tls(name)) {
+        eventually(name, || {
+            let found = json(&prometheus.query(name).expect("an answer"));
+            found["data"]["result"].as_array().is_some_and(|found| !found.is_empty())
+        });
+    }
+    for server in [&embedded, &cached] {
+        lint(&server.http_get("/metrics"));
+    }
+}
+
+/// Asserts that `promtool` has nothing to say of metrics but of names that are kept.
+fn lint(answer: &str) {
+    let metrics = answer.split_once("\r\n\r\n").expect("a body").1;
+    let mut promtool = std::process::Command::new("promtool");
+    promtool.args(["check", "metrics"]);
+    let output = run(promtool, metrics.as_bytes());
+    let said = [text(&output.stdout), text(&output.stderr)].concat();
+    let faults: Vec<_> = said.lines().filter(|line| KEPT.iter().all(|kept| !line.starts_with(&format!("{kept} ")))).collect();
+    assert!(faults.is_empty(), "{faults:#?}");
+}
+
+/// `increase()` did not see the answer that a series was born with, and the alert stayed quiet.
+#[test]
+fn the_first_write_that_finds_no_room_fires_an_alert() {
+    let dir = TempDir::new().expect("a directory");
+    let server = Server::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
+    let prometheus = watching(&[&server]);
+    let refused = "kvstore_requests_total{operation=\"put_value\",status=\"507\"}";
+    eventually("the series was seen at 0", || {
+        let found = json(&prometheus.query(refused).expect("an answer"));
+        found["data"]["result"][0]["value"][1] == "0"
+    });
+    expect_exit(&server.client(&["put", "k", "v"], b""), 2);
+    eventually("the alert fires", || {
+        let alerts = json(&prometheus.get("/api/v1/alerts").expect("an answer"));
+        let alerts = alerts["data"]["alerts"].as_array().cloned().unwrap_or_default();
+        alerts.iter().any(|alert| {
+            let labels = &alert["labels"];
+            labels["alertname"] == "KvstoreRefusesRequests" && labels["status"] == "507" && alert["state"] == "firing"
+        })
+    });
+    server.stop();
+}

@@ -1,0 +1,8 @@
+//! Servers that store their data in PostgreSQL, with and without the Redis cache.
+
+mod cache;
+mod doctor;
+mod nodes;
+mod pooler;
+mod serve;
+mod tls;

@@ -1,0 +1,155 @@
+//! The change feed from the beginning: the entries that are there, then what becomes of them, for readers that go away on the way.
+
+use std::{
+    collections::BTreeMap,
+    io::{BufRead, BufReader},
+    process::Stdio,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::{
+    server::changes::{changes, cursor, listen_to, next_event},
+    support::running::{Server, expect_exit, kvstore},
+};
+
+fn server() -> (Server, TempDir) {
+    let dir = TempDir::new().expect("a directory");
+    (Server::start(&dir.path().join("data"), &[]), dir)
+}
+
+/// Stores the numbers of this range, in one batch.
+fn fill(server: &Server, prefix: &str, numbers: std::ops::Range<usize>) {
+    let lines: String = numbers.map(|number| format!("{{\"key\": \"{prefix}{number:04}\", \"value\": \"{number}\"}}\n")).collect();
+    expect_exit(&server.client(&["batch", "-"], lines.as_bytes()), 0);
+}
+
+/// What a live list does with a page.
+fn follow(known: &mut BTreeMap<String, Value>, page: &Value) {
+    if page["reset"] == true {
+        known.clear();
+    }
+    for change in page["changes"].as_array().expect("a list") {
+        let key = change["key"].as_str().expect("a key").to_owned();
+        if change["type"] == "put" {
+            known.insert(key, change["value"].clone())
+        } else {
+            known.remove(&key)
+        };
+    }
+}
+
+fn stored(server: &Server, prefix: &str) -> BTreeMap<String, Value> {
+    let lines = expect_exit(&server.client(&["list", prefix, "-o", "json"], b""), 0);
+    let mut entries = BTreeMap::new();
+    for line in lines.lines() {
+        let mut entry: BTreeMap<String, Value> = serde_json::from_str(line).expect("JSON");
+        let key = entry.remove("key").and_then(|key| key.as_str().map(str::to_owned)).expect("a key");
+        entries.insert(key, entry.remove("value").expect("a value"));
+    }
+    entries
+}
+
+#[test]
+fn a_small_store_comes_in_one_answer_and_changes_follow() {
+    let (server, _dir) = server();
+    let empty = changes(&server, "initial=true");
+    assert_eq!((&empty["changes"], &empty["current"]), (&json!([]), &json!(true)), "{empty}");
+    expect_exit(&server.client(&["put", "todo:1", "write"], b""), 0);
+    expect_exit(&server.client(&["put", "other", "x"], b""), 0);
+    let first = changes(&server, "initial=true&prefix=todo:&wait=50");
+    let [put] = &first["changes"].as_array().expect("a list")[..] else { panic!("{first}") };
+    assert_eq!((&put["type"], &put["key"], &put["value"], &put["version"]), (&json!("put"), &json!("todo:1"), &json!("write"), &json!(1)));
+    assert_eq!((&first["current"], first.get("reset")), (&json!(true), None));
+    expect_exit(&server.client(&["delete", "todo:1"], b""), 0);
+    let second = changes(&server, &format!("initial=true&prefix=todo:&cursor={}", cursor(&first)));
+    assert_eq!((&second["changes"][0]["type"], &second["current"]), (&json!("delete"), &json!(true)), "{second}");
+    // The cursor is one for all readers.
+    let plain = changes(&server, &format!("cursor={}", cursor(&first)));
+    assert_eq!((&plain["changes"][0]["type"], plain.get("current")), (&json!("delete"), None), "{plain}");
+    server.stop();
+}
+
+#[test]
+fn a_reader_that_goes_away_at_each_third_event_gets_on_while_others_write() {
+    let (server, _dir) = server();
+    fill(&server, "k", 0..1_000);
+    let (over, mut known) = (AtomicBool::new(false), BTreeMap::new());
+    let id = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for round in 0.. {
+                let numbers = (round * 137) % 1_000;
+                fill(&server, "k", numbers..numbers + 3);
+                fill(&server, "l", round..round + 1);
+                expect_exit(&server.client(&["delete", &format!("k{:04}", (round * 71) % 1_000)], b""), 0);
+                if over.load(Ordering::SeqCst) {
+                    break;
+                }
+            }
+        });
+        let (mut id, mut pages) = (String::new(), 0);
+        loop {
+            let resumed = if id.is_empty() { String::new() } else { format!("Last-Event-ID: {id}\r\n") };
+            let mut stream = listen_to(&server, "?initial=true&limit=10", &resumed);
+            for _ in 0..3 {
+                let (next, page) = next_event(&mut stream);
+                follow(&mut known, &page);
+                (id, pages) = (next, pages + 1);
+                assert!(page.get("reset").is_none(), "{page}");
+                if page["current"] == true {
+                    over.store(true, Ordering::SeqCst);
+                    break;
+                }
+            }
+            if over.load(Ordering::SeqCst) {
+                break id;
+            }
+            assert!(pages < 1_000, "it does not get on: {} keys are known", known.len());
+        }
+    });
+    // What was written since.
+    let mut page = changes(&server, &format!("initial=true&cursor={id}"));
+    follow(&mut known, &page);
+    while page["current"] != true {
+        page = changes(&server, &format!("initial=true&cursor={}", cursor(&page)));
+        follow(&mut known, &page);
+    }
+    assert_eq!(known, stored(&server, ""));
+    server.stop();
+}
+
+#[test]
+fn where_changes_are_not_kept_the_entries_come_anew() {
+    let (server, _dir) = server();
+    fill(&server, "k", 0..30);
+    let mut known = BTreeMap::from([("gone".to_owned(), json!("x"))]);
+    let first = changes(&server, "initial=true&limit=10&cursor=0-1-0-0-1-40");
+    assert_eq!((&first["reset"], first.get("current")), (&json!(true), None), "{first}");
+    follow(&mut known, &first);
+    let mut page = first;
+    while page["current"] != true {
+        page = changes(&server, &format!("initial=true&limit=10&cursor={}", cursor(&page)));
+        assert_eq!(page.get("reset"), None, "{page}");
+        follow(&mut known, &page);
+    }
+    assert_eq!(known, stored(&server, ""));
+    let refused = server.http_get("/kv-store/v1/changes/?cursor=0-1-0-0-1-40");
+    assert!(refused.starts_with("HTTP/1.1 410 "), "without `initial` as before: {refused}");
+    server.stop();
+}
+
+#[test]
+fn watch_begins_with_what_is_there() {
+    let (server, _dir) = server();
+    fill(&server, "k", 0..2);
+    let mut watch = kvstore(&["watch", "k", "--initial", "--url", &server.url]).stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines().map(|line| line.expect("a line"));
+    assert_eq!(lines.by_ref().take(2).collect::<Vec<_>>(), ["put\tk0000\t0", "put\tk0001\t1"]);
+    expect_exit(&server.client(&["delete", "k0000"], b""), 0);
+    assert_eq!(lines.next().as_deref(), Some("delete\tk0000"));
+    watch.kill().expect("it runs");
+    watch.wait().expect("it ends");
+    server.stop();
+}

@@ -1,0 +1,12 @@
+//! A single server: its settings, lifecycle, TLS, change feed and telemetry.
+
+mod certificates;
+mod changes;
+mod file_systems;
+mod initial_changes;
+mod lifecycle;
+mod overload;
+mod private;
+mod settings;
+mod telemetry;
+mod tls;

@@ -1,0 +1,124 @@
+//! Banner, logs and metrics.
+
+use std::{
+    io::{BufRead, BufReader},
+    process::Stdio,
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+
+#[test]
+fn the_banners_curl_works_as_it_stands() {
+    let dir = TempDir::new().expect("a directory");
+    let data = dir.path().join("data");
+    let server = Server::start(&data, &[]);
+    let banner = server.said();
+    assert!(banner.contains(data.to_str().expect("UTF-8")), "the data directory is not in {banner}");
+    let line = banner.lines().find_map(|line| line.trim_start().strip_prefix("try ")).expect("a line with a curl");
+    let mut shell = std::process::Command::new("bash");
+    shell.args(["-c", &format!("{} --silent --show-error --fail", line.trim())]);
+    let entry: Value = serde_json::from_str(&expect_exit(&run(shell, b""), 0)).expect("an entry");
+    assert_eq!((&entry["key"], &entry["value"]), (&"hello".into(), &"world".into()), "{entry}");
+    assert_eq!(expect_exit(&server.client(&["get", "hello"], b""), 0), "world");
+    server.stop();
+}
+
+#[test]
+fn logs_are_json_where_no_terminal_reads_them() {
+    let dir = TempDir::new().expect("a directory");
+    let said = Server::start(&dir.path().join("data"), &[]).stop();
+    let events: Vec<Value> =
+        said.lines().filter(|line| line.starts_with('{')).map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    for message in ["serving", "stopped"] {
+        assert!(events.iter().any(|event| event["message"] == message && event["level"] == "INFO"), "no {message} in {said}");
+    }
+}
+
+/// Whoever reads the log may stop (Ctrl-S, a supervisor that hangs) or end.
+#[test]
+fn requests_are_answered_while_nobody_reads_the_log() {
+    for ends in [true, false] {
+        let dir = TempDir::new().expect("a directory");
+        let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--log", "info,requests=debug", "--data-dir"]);
+        command.arg(dir.path().join("data"));
+        let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the server starts");
+        let mut log = BufReader::new(child.stderr.take().expect("a pipe")).lines();
+        let api = log.by_ref().map(|line| line.expect("a line")).find(|line| line.trim_start().starts_with("API")).expect("a URL");
+        let url = format!("{}livez", api.split_whitespace().last().expect("a URL").trim_end_matches("kv-store/v1/"));
+        let _unread = (!ends).then_some(log);
+
+        let mut requests = std::process::Command::new("curl");
+        requests.args(["--silent", "--show-error", "--fail", "--max-time", "30", "--output", "/dev/null", &format!("{url}?[1-2000]")]);
+        expect_exit(&run(requests, b""), 0);
+        let pid = Pid::from_child(&child);
+        kill_process(pid, Signal::TERM).expect("the process is there");
+        let mut status = None;
+        eventually("the server ends", || {
+            status = child.try_wait().expect("a child");
+            status.is_some()
+        });
+        assert_eq!(status.and_then(|status| status.code()), Some(0), "the reader of the log ended: {ends}");
+    }
+}
+
+#[test]
+fn the_metrics_of_each_tier_are_there() {
+    let dir = TempDir::new().expect("a directory");
+    let server = Server::start(&dir.path().join("data"), &[]);
+    expect_exit(&server.client(&["put", "k", "v"], b""), 0);
+    expect_exit(&server.client(&["get", "k"], b""), 0);
+    let metrics = server.http_get("/metrics");
+    for part in [
+        "kvstore_requests_total{operation=\"put_value\",status=\"201\"} 1",
+        "kvstore_request_duration_seconds_bucket{operation=\"put_value\",le=\"",
+        "process_resident_memory_bytes ",
+        "kvstore_build_info{version=\"",
+    ] {
+        assert!(metrics.contains(part), "{part} is not in {metrics}");
+    }
+    // The engine's gauges are published every now and then, the first time soon after the start.
+    for subject in [
+        "committer_queue",
+        "group_batches_bucket",
+        "entry_cache_hits",
+        "block_cache",
+        "memtable",
+        "stall",
+        "compaction",
+        "wal_size",
+        "disk_free",
+        "table_files",
+    ] {
+        eventually(subject, || {
+            let metrics = server.http_get("/metrics");
+            metrics.lines().any(|line| line.starts_with("kvstore_") && line.contains(subject))
+        });
+    }
+    server.stop();
+}
+
+#[test]
+fn an_idle_server_is_small() {
+    let dir = TempDir::new().expect("a directory");
+    let server = Server::start(&dir.path().join("data"), &[]);
+    expect_exit(&server.client(&["health"], b""), 0);
+    let resident = server.memory_kib("VmRSS:");
+    assert!(resident < 60 << 10, "an idle server holds {resident} KiB");
+    server.stop();
+}
+
+#[test]
+fn probes_answer() {
+    let dir = TempDir::new().expect("a directory");
+    let server = Server::start(&dir.path().join("data"), &[]);
+    for path in ["/livez", "/readyz", "/kv-store/v1/health/"] {
+        let answer = server.http_get(path);
+        assert!(answer.starts_with("HTTP/1.1 200 "), "{path}: {answer}");
+    }
+    assert_eq!(text(server.http_get("/nothing").as_bytes()).split(' ').nth(1), Some("404"));
+    server.stop();
+}

@@ -1,0 +1,329 @@
+//! HTTPS of the server, met by curl, openssl and the command line: certificates and their renewal, handshakes, and a cluster over TLS.
+
+use std::{
+    fs,
+    io::{Read, Write},
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::{Command, Output},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+    thread,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use kvstore_storage::{Clock, SystemClock};
+use kvstore_testkit::{Authority, free_port};
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use crate::support::running::{DEADLINE, Server, eventually, expect_exit, kvstore, run, text};
+
+/// An authority, and a server's certificate of it.
+struct Files {
+    dir: TempDir,
+    authority: Authority,
+    certificate: PathBuf,
+    key: PathBuf,
+}
+
+impl Files {
+    fn new() -> Self {
+        let (dir, authority) = (TempDir::new().expect("a folder"), Authority::new().expect("an authority"));
+        let (certificate, key) = issue(&authority, dir.path());
+        Self { dir, authority, certificate, key }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn serve(&self, arguments: &[&str]) -> Server {
+        let (certificate, key) = (self.certificate.display().to_string(), self.key.display().to_string());
+        let environment = [("KVSTORE_TLS_CERT", &*certificate), ("KVSTORE_TLS_KEY", &*key)];
+        Server::start_with(&self.path("data"), arguments, &environment)
+    }
+
+    /// What curl gets, which trusts the authority.
+    fn curl(&self, arguments: &[&str]) -> Output {
+        let mut command = Command::new("curl");
+        command.args(["-sS", "--max-time", "60", "--cacert"]).arg(self.authority.file()).args(arguments);
+        run(command, b"")
+    }
+}
+
+fn issue(authority: &Authority, folder: &Path) -> (PathBuf, PathBuf) {
+    authority.issue(&["localhost", "127.0.0.1"]).and_then(|issued| issued.write_to(folder)).expect("files")
+}
+
+/// What `openssl s_client` says of a connection to a server.
+fn s_client(server: &Server, arguments: &[&str]) -> String {
+    let mut command = Command::new("openssl");
+    command.args(["s_client", "-ign_eof", "-connect", server.url.trim_start_matches("https://")]).args(arguments);
+    // With an answer come the tickets of TLS 1.3.
+    text(&run(command, b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").stdout)
+}
+
+fn metric(page: &str, name: &str) -> f64 {
+    let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    line.and_then(|value| value.parse().ok()).unwrap_or(f64::NAN)
+}
+
+#[test]
+fn curl_openssl_and_the_command_line_speak_https_with_the_server() {
+    let files = Files::new();
+    let server = files.serve(&[]);
+    assert!(server.url.starts_with("https://127.0.0.1:"), "{}", server.url);
+    let url = format!("{}/kv-store/v1/kv/k/", server.url);
+    let put = files.curl(&["-X", "PUT", &url, "-H", "Content-Type: application/json", "-d", r#"{"value": "in secret"}"#]);
+    assert!(expect_exit(&put, 0).contains(r#""version":1"#));
+    // Three requests on one connection, the second of them for hyper.
+    let raw = format!("{url}?raw=true");
+    let page = expect_exit(&files.curl(&["-w", "%{num_connects};", &url, &raw, &url]), 0);
+    assert_eq!(page.matches("in secret").count(), 3, "{page}");
+    assert_eq!(page.matches("0;").count(), 2, "one connection is enough: {page}");
+    let large = files.path("large");
+    fs::write(&large, vec![b'x'; 3 << 20]).expect("a file");
+    let upload = format!("@{}", large.display());
+    expect_exit(&files.curl(&["-f", "-X", "PUT", &raw, "-H", "Content-Type: text/plain", "--data-binary", &upload]), 0);
+    assert_eq!(files.curl(&[&raw]).stdout.len(), 3 << 20);
+
+    let mut command = kvstore(&["get", "k", "--url", &server.url]);
+    command.env("KVSTORE_CA_FILE", files.authority.file());
+    assert_eq!(expect_exit(&run(command, b""), 0).len(), 3 << 20);
+    let untrusting = run(kvstore(&["get", "k", "--url", &server.url]), b"");
+    expect_exit(&untrusting, 7);
+    assert!(text(&untrusting.stderr).contains("--ca-file"), "{}", text(&untrusting.stderr));
+
+    // The health check of a container knows the server by its certificate.
+    let mut beside = kvstore(&["health"]);
+    beside.env("KVSTORE_LISTEN", server.url.trim_start_matches("https://")).env("KVSTORE_TLS_CERT", &files.certificate);
+    expect_exit(&run(beside, b""), 0);
+
+    let metrics = expect_exit(&files.curl(&[&format!("{}/metrics", server.url)]), 0);
+    assert!(metric(&metrics, "kvstore_tls_certificate_expiry_timestamp_seconds") > 1e9, "{metrics}");
+    assert!(metric(&metrics, "kvstore_tls_handshakes_failed_total") >= 1.0, "one client did not trust it: {metrics}");
+
+    for version in ["-tls1_2", "-tls1_3"] {
+        let session = files.path(version).display().to_string();
+        assert!(s_client(&server, &[version, "-sess_out", &session]).contains("New, TLSv1"), "{version}");
+        assert!(s_client(&server, &[version, "-sess_in", &session]).contains("Reused, TLSv1"), "{version}");
+    }
+    server.stop();
+}
+
+#[test]
+fn plain_http_is_told_to_use_https() {
+    let files = Files::new();
+    let server = files.serve(&[]);
+    let answer = files.curl(&["-i", &format!("{}/kv-store/v1/kv/k/", server.url.replace("https", "http"))]);
+    let answer = expect_exit(&answer, 0);
+    assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("https://"), "{answer}");
+    let refused = run(kvstore(&["get", "k", "--url", &server.url.replace("https", "http")]), b"");
+    expect_exit(&refused, 2);
+    assert!(text(&refused.stderr).contains("Begin the URL with https://"), "{}", text(&refused.stderr));
+    server.stop();
+}
+
+/// Clients that say little or nothing had all places.
+#[test]
+fn a_handshake_that_is_never_finished_gives_way() {
+    let files = Files::new();
+    let server = files.serve(&["--max-connections", "2"]);
+    let address = server.url.trim_start_matches("https://");
+    let mut silent: Vec<_> = (0..4).map(|_| std::net::TcpStream::connect(address).expect("the server listens")).collect();
+    for stream in &mut silent {
+        // The beginning of a record.
+        stream.write_all(&[0x16, 3, 1, 2, 0, 1]).expect("it is sent");
+        stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
+    }
+    expect_exit(&files.curl(&["-f", &format!("{}/kv-store/v1/kv/", server.url)]), 0);
+    let closed = silent.iter_mut().filter_map(|stream| stream.read(&mut [0]).ok()).take(2).filter(|read| *read == 0).count();
+    assert_eq!(closed, 2, "the first ones lost their places");
+    server.stop();
+}
+
+#[test]
+fn a_certificate_is_replaced_under_load_and_a_broken_one_is_refused() {
+    let files = Files::new();
+    let server = files.serve(&[]);
+    let (serving, served) = (AtomicBool::new(true), AtomicUsize::new(0));
+    let shown = || s_client(&server, &["-showcerts"]);
+    let url = format!("{}/kv-store/v1/kv/", server.url);
+    thread::scope(|scope| {
+        for _ in 0..2 {
+            scope.spawn(|| {
+                while serving.load(Ordering::Relaxed) {
+                    expect_exit(&files.curl(&["-f", &url]), 0);
+                    served.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+        let go_on = |what: &str| {
+            let before = served.load(Ordering::Relaxed);
+            eventually(what, || served.load(Ordering::Relaxed) > before + 4);
+        };
+        go_on("requests are answered");
+        let certificate = |text: &str| text.split("-----").nth(2).map(str::to_owned).expect("a certificate");
+        let first = certificate(&shown());
+        issue(&files.authority, files.dir.path());
+        server.signal(Signal::HUP);
+        server.wait_for("the TLS certificate was read again");
+        let second = certificate(&shown());
+        assert_ne!(first, second, "new connections get the new certificate");
+        go_on("requests go on");
+        fs::write(&files.certificate, "not a certificate").expect("a file");
+        server.signal(Signal::HUP);
+        let said = server.wait_for("the last one stays");
+        assert!(said.contains("holds no certificate"), "{said}");
+        assert_eq!(certificate(&shown()), second);
+        go_on("requests go on with the last one");
+        serving.store(false, Ordering::Relaxed);
+    });
+    server.stop();
+}
+
+#[test]
+fn files_that_cannot_be_used_are_named_with_the_cure() {
+    let files = Files::new();
+    let other = files.path("other");
+    fs::create_dir(&other).expect("a folder");
+    let (_, other_key) = issue(&files.authority, &other);
+    let sealed = files.path("sealed.pem");
+    let mut command = Command::new("openssl");
+    command.args(["pkey", "-aes256", "-passout", "pass:secret", "-out"]).arg(&sealed).arg("-in").arg(&files.key);
+    expect_exit(&run(command, b""), 0);
+    let [certificate, key, other_key, sealed, data] =
+        [&files.certificate, &files.key, &other_key, &sealed, &files.path("data")].map(|path| path.display().to_string());
+    for (arguments, reason) in [
+        (&["--tls-cert", &*certificate][..], "give the file with the key as --tls-key"),
+        (&["--tls-key", &key], "give the file with it as --tls-cert"),
+        (&["--tls-cert", &certificate, "--tls-key", &other_key], "is not the one of the certificate"),
+        (&["--tls-cert", &certificate, "--tls-key", &sealed], "has a passphrase"),
+        (&["--tls-cert", &certificate, "--tls-key", &certificate], "holds no key"),
+        (&["--tls-cert", &key, "--tls-key", &key], "holds no certificate"),
+        (&["--tls-cert", "/nowhere.pem", "--tls-key", &key], "/nowhere.pem can't be read"),
+        (&["--tls-cert", &certificate, "--tls-key", "/nowhere.pem"], "/nowhere.pem can't be read"),
+        (&["--tls-cert", &certificate, "--tls-key", &key, "--tls-self-signed"], "leave one of them out"),
+    ] {
+        let refused = run(kvstore(&[&["serve", "--listen", "127.0.0.1:0", "--data-dir", &data], arguments].concat()), b"");
+        expect_exit(&refused, 2);
+        let said = text(&refused.stderr);
+        assert!(said.contains(reason) && said.lines().count() == 1, "{arguments:?} said {said}");
+    }
+}
+
+#[test]
+fn a_certificate_that_ends_is_warned_about() {
+    let files = Files::new();
+    let write = |parameters: &CertificateParams| {
+        let key = KeyPair::generate().expect("a key");
+        fs::write(&files.certificate, parameters.self_signed(&key).expect("a certificate").pem()).expect("a file");
+        fs::write(&files.key, key.serialize_pem()).expect("a file");
+    };
+    let mut parameters = CertificateParams::new(["localhost".to_owned()]).expect("a name");
+    let now = Duration::from_secs(SystemClock::default().wall().whole_seconds().unsigned_abs());
+    parameters.not_after = (UNIX_EPOCH + now + Duration::from_secs(3 * 86_400)).into();
+    write(&parameters);
+    for (warning, level) in [("the TLS certificate ends soon", "WARNING"), ("the TLS certificate has expired", "PROBLEM")] {
+        let server = files.serve(&[]);
+        server.wait_for(warning);
+        server.stop();
+        let mut doctor = kvstore(&["doctor", "--listen", "127.0.0.1:0", "--data-dir"]);
+        doctor.arg(files.path("data")).arg("--tls-cert").arg(&files.certificate).arg("--tls-key").arg(&files.key);
+        let said = text(&run(doctor, b"").stdout);
+        assert!(said.lines().any(|line| line.starts_with(level) && line.contains(" tls ")), "{said}");
+        parameters.not_after = date_time_ymd(2001, 1, 1);
+        write(&parameters);
+    }
+}
+
+#[test]
+fn a_self_signed_certificate_is_made_once_and_trusted_by_its_file() {
+    let dir = TempDir::new().expect("a folder");
+    let data = dir.path().join("data");
+    let mut made = None;
+    for _ in 0..2 {
+        let server = Server::start(&data, &["--tls-self-signed"]);
+        let file = data.join("tls/cert.pem");
+        let said = server.said();
+        assert!(said.contains(&format!("--ca-file '{}'", file.display())), "{said}");
+        for url in [&server.url, &server.url.replace("127.0.0.1", "localhost")] {
+            let client = |arguments: &[&str]| {
+                let mut command = kvstore(&[arguments, &["--url", url]].concat());
+                command.arg("--ca-file").arg(&file);
+                expect_exit(&run(command, b""), 0)
+            };
+            client(&["put", "k", "v"]);
+            assert_eq!(client(&["get", "k"]), "v");
+            let mut curl = Command::new("curl");
+            curl.args(["-sSf", "--cacert"]).arg(&file).arg(format!("{url}/kv-store/v1/kv/k/"));
+            expect_exit(&run(curl, b""), 0);
+        }
+        let mode = |path: &Path| fs::metadata(path).expect("a file").permissions().mode() & 0o777;
+        assert_eq!((mode(&data.join("tls")), mode(&data.join("tls/key.pem"))), (0o700, 0o600));
+        let content = fs::read_to_string(&file).expect("a certificate");
+        assert_eq!(*made.get_or_insert_with(|| content.clone()), content, "the second start keeps it");
+        server.stop();
+    }
+}
+
+/// Starts a node of a cluster that is known by these URLs, with a certificate or without.
+fn start_node(files: &Files, nodes: &[String], own: &str, has_certificate: bool) -> Server {
+    let (_, address) = own.split_once("://").expect("a URL");
+    let mut command = kvstore(&["serve", "--listen", address, "--data-dir"]);
+    command
+        .arg(files.path(&address.replace(':', "-")))
+        .env("REPLICA_NODES", nodes.join(","))
+        .env("KVSTORE_CA_FILE", files.authority.file());
+    if has_certificate {
+        command.env("KVSTORE_TLS_CERT", &files.certificate).env("KVSTORE_TLS_KEY", &files.key);
+    }
+    Server::start_command(command)
+}
+
+fn three(scheme: &str) -> Vec<String> {
+    (0..3).map(|_| format!("{scheme}://127.0.0.1:{}", free_port().expect("a port"))).collect()
+}
+
+/// What the command line gets from a node.
+fn ask(files: &Files, server: &Server, arguments: &[&str]) -> Output {
+    let mut command = kvstore(arguments);
+    command.env("KVSTORE_URL", &server.url).env("KVSTORE_CA_FILE", files.authority.file());
+    run(command, b"")
+}
+
+#[test]
+fn a_cluster_over_tls_elects_a_leader_and_takes_writes_at_a_follower() {
+    let files = Files::new();
+    let nodes = three("https");
+    let servers: Vec<_> = nodes.iter().map(|own| start_node(&files, &nodes, own, true)).collect();
+    let leads = |server: &Server| {
+        let url = format!("{}/kv-store/v1/health/leader/", server.url);
+        files.curl(&["-f", "-o", "/dev/null", &url]).status.success()
+    };
+    eventually("there is a leader", || servers.iter().any(leads));
+    let (leaders, followers): (Vec<_>, Vec<_>) = servers.into_iter().partition(leads);
+    let [one, two] = &followers[..] else { panic!("{} nodes do not lead", followers.len()) };
+    eventually("a follower takes a write", || ask(&files, one, &["put", "k", "v"]).status.success());
+    assert_eq!(expect_exit(&ask(&files, two, &["get", "k"]), 0), "v");
+    leaders.into_iter().for_each(|leader| drop(leader.stop()));
+    eventually("the others elect another one", || ask(&files, two, &["put", "k", "w"]).status.success());
+    assert_eq!(expect_exit(&ask(&files, one, &["get", "k"]), 0), "w");
+}
+
+/// The members of a cluster keep the URLs that it was made with.
+#[test]
+fn a_cluster_is_given_certificates_node_by_node() {
+    let files = Files::new();
+    let nodes = three("http");
+    let mut servers: Vec<_> = nodes.iter().map(|own| start_node(&files, &nodes, own, false)).collect();
+    for (at, own) in nodes.iter().enumerate() {
+        let takes_writes = |server: &Server| ask(&files, server, &["put", "k", own]).status.success();
+        eventually("each node takes writes", || servers.iter().all(takes_writes));
+        servers.remove(at).stop();
+        servers.insert(at, start_node(&files, &nodes, own, true));
+        eventually("the node is back", || servers.get(at).is_some_and(takes_writes));
+    }
+    assert!(servers.iter().all(|server| server.url.starts_with("https://")));
+}

@@ -1,0 +1,66 @@
+//! `Nodes`: nodes of a cluster that a test starts, each with a directory and a port of its own.
+
+use std::{path::PathBuf, process::Command};
+
+use kvstore_testkit::free_port;
+use tempfile::TempDir;
+
+use crate::support::running::{Server, expect_exit, kvstore, run, text};
+
+/// The nodes that a test starts, each with a directory and a port of its own.
+pub(crate) struct Nodes {
+    dir: TempDir,
+    ports: Vec<u16>,
+}
+
+impl Nodes {
+    pub(crate) fn new(count: usize) -> Self {
+        Self { dir: TempDir::new().expect("a directory"), ports: (0..count).map(|_| free_port().expect("a port")).collect() }
+    }
+
+    pub(crate) fn data(&self, node: usize) -> PathBuf {
+        self.dir.path().join(format!("node-{node}"))
+    }
+
+    pub(crate) fn address(&self, node: usize) -> String {
+        format!("127.0.0.1:{}", self.ports.get(node).expect("one of the nodes"))
+    }
+
+    /// Starts a node that is told of these.
+    pub(crate) fn start(&self, node: usize, all: &[usize]) -> Server {
+        self.start_with(node, all, &[])
+    }
+
+    pub(crate) fn start_with(&self, node: usize, all: &[usize], arguments: &[&str]) -> Server {
+        let mut command = self.command(node, all);
+        command.args(arguments);
+        Server::start_command(command)
+    }
+
+    /// `kvstore serve` for a node with these in its `REPLICA_NODES`.
+    pub(crate) fn command(&self, node: usize, all: &[usize]) -> Command {
+        self.command_of(kvstore(&[]), node, all)
+    }
+
+    /// The same with another binary.
+    pub(crate) fn command_of(&self, mut command: Command, node: usize, all: &[usize]) -> Command {
+        command.args(["serve", "--listen", &self.address(node), "--data-dir"]);
+        let all: Vec<_> = all.iter().map(|node| self.address(*node)).collect();
+        command.arg(self.data(node)).env("REPLICA_NODES", all.join(","));
+        command
+    }
+
+    /// Runs `kvstore cluster` on the directory of a stopped node.
+    pub(crate) fn offline(&self, verb: &str, node: usize, code: i32) -> String {
+        let mut command = kvstore(&["cluster", verb, "--listen", &self.address(node), "--data-dir"]);
+        let output = run(
+            {
+                command.arg(self.data(node));
+                command
+            },
+            b"",
+        );
+        expect_exit(&output, code);
+        text(&output.stderr)
+    }
+}

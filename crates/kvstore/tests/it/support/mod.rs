@@ -1,0 +1,5 @@
+//! Helpers that start servers, cluster nodes and browsers for the other tests.
+
+pub(crate) mod chromium;
+pub(crate) mod cluster_nodes;
+pub(crate) mod running;

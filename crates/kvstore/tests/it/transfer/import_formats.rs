@@ -1,0 +1,95 @@
+//! `kvstore import` of files as people have them: each is recognised, and what can't be stored is said.
+
+use tempfile::TempDir;
+
+use crate::support::running::{Server, expect_exit, text};
+
+fn server() -> (Server, TempDir) {
+    let dir = TempDir::new().expect("a directory");
+    (Server::start(&dir.path().join("data"), &[]), dir)
+}
+
+/// All that is stored, as lines.
+fn stored(server: &Server) -> String {
+    expect_exit(&server.client(&["export", "-"], b""), 0)
+}
+
+#[test]
+fn files_of_other_programs_are_recognised() {
+    let heroes = "{\"key\":\"hero\",\"value\":\"batman\"}\n{\"key\":\"villain\",\"value\":\"joker\"}\n";
+    let in_utf_16: Vec<u8> = "\u{feff}key;value\r\nhero;batman\r\nvillain;joker\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for input in [
+        br#"[{"key": "hero", "value": "batman"}, {"key": "villain", "value": "joker"}]"#.as_slice(),
+        b"\xef\xbb\xbf{\n  \"hero\": \"batman\",\n  \"villain\": \"joker\"\n}\n",
+        b"\xef\xbb\xbfkey;value\r\nhero;batman\r\nvillain;joker\r\n",
+        b"Who is who\n\nValue,Key\nbatman,hero\n\"joker\",\"villain\"\n,\n",
+        &in_utf_16,
+        br#"[{"key":"hero","flags":0,"value":"YmF0bWFu"},{"key":"villain","flags":0,"value":"am9rZXI="}]"#,
+        br#"[{"key":"hero","value":"YmF0bWFu","base64":true},{"key":"villain","value":"joker"}]"#,
+        b"{\"db\":0,\"key\":\"hero\",\"ttl\":-1,\"type\":\"string\",\"value\":\"batman\",\"size\":6}\n\
+          {\"db\":0,\"key\":\"villain\",\"ttl\":-1,\"type\":\"string\",\"value\":\"joker\",\"size\":5}\n",
+    ] {
+        let (server, _dir) = server();
+        let output = server.client(&["import", "-"], input);
+        assert_eq!(expect_exit(&output, 0), "2 entries stored\n", "{}", String::from_utf8_lossy(input));
+        assert_eq!(stored(&server), heroes, "{}", String::from_utf8_lossy(input));
+    }
+}
+
+#[test]
+fn a_file_that_is_half_one_format_and_half_another_is_stored_as_far_as_it_is_understood() {
+    let (server, _dir) = server();
+    let half = b"{\"key\":\"a\",\"value\":\"1\"}\n{\"db\":0,\"key\":\"b\",\"ttl\":-1,\"type\":\"string\",\"value\":\"2\"}\nc;3\n";
+    let output = server.client(&["import", "-"], half);
+    expect_exit(&output, 2);
+    assert!(text(&output.stderr).contains("line 3"), "{}", text(&output.stderr));
+    assert_eq!(stored(&server), "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"2\"}\n");
+}
+
+#[test]
+fn rows_that_do_not_fit_their_header_are_refused_and_told() {
+    for (table, said, entries) in [
+        ("key,value\na,1\nb,\"2\nc,3\nd,4\n", "a quote is not closed", 1),
+        ("key,value\na,1\nb,1,20\n", "3 cells under 2 columns", 1),
+        ("key,value,tll\na,1,60\nb,2,\n", "1 entry had cells in other columns, which are not kept: \"a\"", 2),
+        ("key,value,,\na,1,,\nb,\"2\n\",,", "", 2),
+    ] {
+        let (server, _dir) = server();
+        let output = server.client(&["import", "-"], table.as_bytes());
+        assert!(text(&output.stderr).contains(said), "{table}: {}", text(&output.stderr));
+        assert_eq!(stored(&server).lines().count(), entries, "{table}");
+    }
+}
+
+#[test]
+fn a_table_for_spreadsheets_comes_back_byte_for_byte() {
+    let (server, dir) = server();
+    let lines = concat!(
+        "{\"key\":\"+1\",\"value\":\"-5\"}\n",
+        "{\"key\":\"=cmd\",\"value\":\"=1+1\"}\n",
+        "{\"key\":\"a, b\",\"value\":\"over\\ntwo \\\"lines\\\"\"}\n",
+        "{\"key\":\"bytes\",\"value\":\"/w==\",\"encoding\":\"base64\"}\n",
+        "{\"key\":\"document\",\"value\":{\"price\":1.10},\"content_type\":\"application/json\"}\n",
+        "{\"key\":\"quoted\",\"value\":\"'=1\"}\n",
+    );
+    expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);
+    let before = stored(&server);
+    let path = dir.path().join("table.csv");
+    let path = path.to_str().expect("UTF-8");
+    expect_exit(&server.client(&["export", "--format", "csv", path], b""), 0);
+    let table = std::fs::read_to_string(path).expect("a table");
+    assert!(table.lines().all(|row| !row.starts_with(['=', '+'])), "{table}");
+    let (other, _other_dir) = self::server();
+    expect_exit(&other.client(&["import", path], b""), 0);
+    assert_eq!(stored(&other), before, "{table}");
+}
+
+#[test]
+fn text_that_is_json_can_become_json() {
+    let (server, _dir) = server();
+    expect_exit(&server.client(&["import", "--json", "-"], b"key,value\na,\"{\"\"b\"\":1.10}\"\nc,Ada\n"), 0);
+    assert_eq!(
+        stored(&server),
+        "{\"key\":\"a\",\"value\":{\"b\":1.10},\"content_type\":\"application/json\"}\n{\"key\":\"c\",\"value\":\"Ada\"}\n"
+    );
+}

@@ -1,0 +1,235 @@
+//! The pages in a real browser: they render, they work, and they ask no other host for anything.
+
+use std::{
+    io::{BufRead, BufReader, Write},
+    net::TcpListener,
+    process::Command,
+};
+
+use serde_json::Value;
+
+use crate::{
+    clients::libraries,
+    support::{
+        chromium::Browser,
+        running::{Server, expect_exit, kvstore, run},
+    },
+};
+
+/// Asserts that the pages opened so far complained of nothing and asked this server only.
+#[track_caller]
+fn expect_quiet(browser: &Browser, server: &Server, what: &str) {
+    let complaints = browser.complaints();
+    assert!(complaints.is_empty(), "{what}: the console says {complaints:#?}");
+    let requests = browser.requests();
+    // The browser's own first page is there before ours.
+    let own = |url: &String| [&*server.url, "data:", "blob:", "chrome:", "about:"].iter().any(|start| url.starts_with(start));
+    assert!(requests.iter().filter(|url| url.starts_with(&server.url)).count() >= 3, "{what}: only {requests:?} were asked for");
+    let foreign: Vec<_> = requests.into_iter().filter(|url| !own(url)).collect();
+    assert!(foreign.is_empty(), "{what} asked {foreign:?}");
+}
+
+/// Runs code that a page offers to copy, as if the clients were installed; gives what it prints.
+pub(crate) fn run_example(language: &str, code: &str, token: &str) -> String {
+    let folder = tempfile::tempdir().expect("a folder");
+    let scope = folder.path().join("node_modules/@kvstore");
+    std::fs::create_dir_all(&scope).expect("a folder");
+    std::os::unix::fs::symlink(libraries::folder("js"), scope.join("client")).expect("a link");
+    let (program, arguments) = match language {
+        "javascript" => ("node".into(), &["--input-type=module", "--eval"][..]),
+        "python" => (libraries::python_environment().join("bin/python"), &["-Bc"][..]),
+        _ => ("sh".into(), &["-ec"][..]),
+    };
+    let mut command = Command::new(program);
+    command.args(arguments).arg(code).current_dir(folder.path()).env("KVSTORE_TOKEN", token).env("PYTHONPATH", libraries::folder("python"));
+    expect_exit(&run(command, b""), 0)
+}
+
+/// Opens an operation in Swagger UI, fills its form in, and executes it; gives the status of the answer.
+fn try_out(browser: &Browser, operation: &str, fields: &[(&str, &str)], body: Option<&str>) -> String {
+    let block = format!("#operations-values-{operation}");
+    if browser.run(&format!("return document.querySelector('{block}.is-open') === null")) == Value::Bool(true) {
+        browser.click(&format!("{block} .opblock-summary-control"));
+        browser.click(&format!("{block} .try-out__btn"));
+    }
+    for (name, value) in fields {
+        browser.paste_in(&format!("{block} tr[data-param-name='{name}'] input"), value);
+    }
+    if let Some(body) = body {
+        browser.paste_in(&format!("{block} textarea.body-param__text"), body);
+    }
+    browser.run(&format!("document.querySelector('{block} .btn-clear')?.click()"));
+    browser.click(&format!("{block} .execute"));
+    let status = format!("document.querySelector('{block} .live-responses-table .response .response-col_status')?.innerText");
+    browser.wait(&format!("an answer to {operation}"), &format!("/^\\d+/.test({status} ?? '')"));
+    let status = browser.run(&format!("return {status}"));
+    status.as_str().expect("a status").split_whitespace().next().expect("a status").to_owned()
+}
+
+fn answer_body(browser: &Browser, operation: &str) -> String {
+    let text = format!("return document.querySelector('#operations-values-{operation} .live-responses-table .highlight-code').innerText");
+    browser.run(&text).as_str().expect("a body").to_owned()
+}
+
+#[test]
+fn swagger_ui_shows_every_operation_and_tries_them_out_with_the_token_that_was_typed_in() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
+    let browser = Browser::start();
+    browser.open(&format!("{}/kv-store/docs/", server.url));
+    browser.wait("Swagger UI", "document.querySelectorAll('.opblock').length > 0");
+    let schema = server.http_get("/kv-store/schema/");
+    let schema: Value = serde_json::from_str(schema.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
+    let methods = schema["paths"].as_object().expect("paths").values().flat_map(|item| item.as_object().expect("an item").keys());
+    let operations = methods.filter(|method| *method != "head").count();
+    assert_eq!(
+        browser.run("return document.querySelectorAll('.opblock').length"),
+        operations,
+        "an operation each, and no GET again as HEAD"
+    );
+    browser.picture("swagger");
+
+    assert_eq!(try_out(&browser, "put_value", &[("key", "a/b")], Some("{\"value\": \"1\"}")), "401", "without a token");
+    let complaints = browser.complaints();
+    assert!(complaints.iter().all(|line| line.contains("401")), "{complaints:?}");
+    browser.run("scrollTo(0, 0)");
+    browser.click(".auth-wrapper .authorize");
+    browser.type_in(".auth-container input", "s3cret");
+    browser.picture("swagger-authorize");
+    browser.click(".auth-btn-wrapper .authorize");
+    browser.click(".auth-btn-wrapper .btn-done");
+
+    for (key, value) in [("a/b", "slash"), ("a/b/", "slash at the end"), ("ä ?#%2F&", "all of it encoded")] {
+        let body = format!("{{\"value\": \"{value}\"}}");
+        assert_eq!(try_out(&browser, "put_value", &[("key", key)], Some(&body)), "201", "PUT {key}");
+        assert_eq!(try_out(&browser, "read_value", &[("key", key)], None), "200", "GET {key}");
+        let shown = answer_body(&browser, "read_value");
+        assert!(shown.contains(&format!("\"key\": \"{key}\"")) && shown.contains(value), "{key}: {shown}");
+        let mut get = kvstore(&["get", key]);
+        get.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", "s3cret");
+        assert_eq!(expect_exit(&run(get, b""), 0), value, "what the page stored under {key}");
+    }
+    browser.run("document.querySelector('#operations-values-put_value').scrollIntoView()");
+    browser.picture("swagger-try-it-out");
+    expect_quiet(&browser, &server, "Swagger UI");
+    browser.prefer("dark");
+    browser.run("scrollTo(0, 0)");
+    browser.picture("swagger-dark");
+    drop(browser);
+    server.stop();
+}
+
+#[test]
+fn redoc_and_the_landing_page_render() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start(folder.path(), &[]);
+    let browser = Browser::start();
+    browser.open(&format!("{}/kv-store/redoc/", server.url));
+    browser.wait("ReDoc", "document.querySelector('[data-section-id=\"tag/values/operation/put_value\"]') !== null");
+    browser.wait("the search of ReDoc", "document.querySelector('input[type=text], input[type=search]') !== null");
+    browser.type_in("input[type=text], input[type=search]", "expiry");
+    browser.wait("an answer of the search, which runs in a worker", "document.querySelector('[data-role=\"search:results\"] li') !== null");
+    browser.picture("redoc-search");
+    browser.run("document.querySelector('[data-section-id=\"tag/values/operation/put_value\"]').scrollIntoView()");
+    browser.picture("redoc");
+    assert_eq!(browser.run("return document.querySelector('.operation-type.head')"), Value::Null, "no GET again as HEAD");
+    browser.prefer("dark");
+    let colours = "[getComputedStyle(document.body).backgroundColor, getComputedStyle(document.querySelector('.redoc-wrap')).color]";
+    browser.wait("light text on a dark page", &format!("{colours}.join() === 'rgb(26, 34, 33),rgb(230, 237, 236)'"));
+    browser.picture("redoc-dark");
+    expect_quiet(&browser, &server, "ReDoc");
+    browser.prefer("light");
+    browser.wait("a light page", &format!("{colours}.join() === 'rgb(255, 255, 255),rgb(22, 32, 31)'"));
+
+    browser.click(".bar .home");
+    browser.wait("the landing page", "document.getElementById('choices')?.hidden === false");
+    let command = browser.run("return document.getElementById('command').innerText");
+    let command = command.as_str().expect("a command");
+    assert!(command.starts_with(&format!("curl -X PUT {}/kv-store/v1/kv/hello/", server.url)), "{command}");
+    let said = run_example("curl", command, "");
+    assert_eq!(said.matches("\"value\":\"world\"").count(), 2, "what is to copy stores and reads: {said}");
+    assert_eq!(browser.run("return document.querySelector('h1').innerText"), "kvstore");
+    browser.picture("landing");
+    browser.prefer("dark");
+    browser.picture("landing-dark");
+    browser.resize(400, 900);
+    assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth"), true, "it fits on a telephone");
+    assert_eq!(
+        browser.run("const { scrollWidth, clientWidth } = command.parentElement; return scrollWidth <= clientWidth"),
+        true,
+        "it is cut"
+    );
+    browser.picture("landing-narrow");
+    expect_quiet(&browser, &server, "the landing page");
+    drop(browser);
+    server.stop();
+}
+
+#[test]
+fn the_examples_and_recipes_of_the_landing_page_run() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
+    let browser = Browser::start();
+    browser.open(&server.url);
+    for (button, language, printed) in [(1, "curl", "\"value\":\"world\""), (2, "javascript", "world\n"), (3, "python", "world\n")] {
+        browser.click(&format!(".languages button:nth-child({button})"));
+        let code = browser.run("return document.querySelector('.example:not([hidden]) pre').innerText");
+        let said = run_example(language, code.as_str().expect("code"), "s3cret");
+        assert!(said.contains(printed) && !said.contains("problem"), "{language}: {said}");
+    }
+    let code =
+        browser.run("return [...document.querySelectorAll('#javascript, .recipes code')].map((code) => code.textContent).join('\\n')");
+    run_example("javascript", code.as_str().expect("code"), "s3cret");
+    assert_eq!(expect_exit(&server.client(&["get", "session:1", "--token", "s3cret"], b""), 0), r#"{"user":"ada","page":7}"#);
+    drop(browser);
+    server.stop();
+}
+
+/// Serves an empty page from a port of its own, for as long as the process runs; gives its URL.
+fn another_site() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://{}/", listener.local_addr().expect("an address"));
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut stream = BufReader::new(stream.expect("a connection"));
+            let mut line = String::new();
+            while stream.read_line(&mut line).is_ok_and(|length| length > 2) {
+                line.clear();
+            }
+            // The browser opens connections that it does not use.
+            let _ = stream
+                .get_mut()
+                .write_all(b"HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nContent-Length: 15\r\nConnection: close\r\n\r\n<!doctype html>");
+        }
+    });
+    url
+}
+
+#[test]
+fn a_page_of_another_port_cannot_write() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start(folder.path(), &[]);
+    let browser = Browser::start();
+    let batch = |key| {
+        let body = format!("{{\"items\":[{{\"key\":\"{key}\",\"value\":\"x\"}}]}}");
+        // A Blob without a type: no Content-Type, and no preflight.
+        let options = format!("{{method: 'POST', mode: 'no-cors', body: new Blob(['{body}'])}}");
+        browser
+            .run(&format!("window.sent = false; fetch('{}/kv-store/v1/kv/batch/', {options}).then(() => window.sent = true)", server.url));
+        browser.wait("an answer", "window.sent");
+    };
+    browser.open(&another_site());
+    batch("forged");
+    browser.run(&format!(
+        "document.body.innerHTML = `<form method=post enctype=text/plain action='{}/kv-store/v1/kv/batch/'>
+           <input name='{{\"items\":[{{\"key\":\"forged\",\"value\":\"' value='\"}}]}}'><button></form>`",
+        server.url
+    ));
+    browser.click("button");
+    browser.wait("the answer to the form", "document.body.innerText.includes('urn:kvstore:problem:cross-origin')");
+    browser.open(&format!("{}/kv-store/admin/", server.url));
+    batch("own");
+    assert_eq!(expect_exit(&server.client(&["list", "--keys-only"], b""), 0), "own\n");
+    drop(browser);
+    server.stop();
+}

@@ -1,0 +1,131 @@
+//! The data browser and its token: what it opens, what it offers, and the links and code that it gives to others.
+
+use serde_json::json;
+
+use super::{click_line, expect_quiet, line, wait_for};
+use crate::{
+    support::{
+        chromium::Browser,
+        running::{Server, expect_exit},
+    },
+    web::browser::run_example,
+};
+
+const OWN: &str = "s3cret";
+
+fn log_in(browser: &Browser, token: &str) {
+    browser.paste_in("#token", token);
+    browser.click("#login button");
+}
+
+/// Opens the page in a new tab, with a new token that has these grants.
+fn open_as(browser: &Browser, server: &Server, name: &str, grants: &serde_json::Value) {
+    browser.open_tab(&format!("{}/kv-store/admin/", server.url));
+    let request = json!({
+        "method": "POST", "headers": { "Authorization": format!("Bearer {OWN}"), "Content-Type": "application/json" },
+        "body": json!({ "name": name, "grants": grants }).to_string(),
+    });
+    let made =
+        browser.run(&format!("return fetch('../v1/tokens/', {request}).then((answer) => answer.json()).then(({{ token }}) => token)"));
+    log_in(browser, made.as_str().expect("a token"));
+}
+
+/// Those of the controls that change something which are offered.
+fn controls(browser: &Browser) -> serde_json::Value {
+    browser.run(
+        "return ['new', 'upload', 'import', 'delete-range', 'edit', 'expiry', 'rename', 'duplicate', 'delete', 'tokens-link']
+           .filter((id) => document.getElementById(id)?.hidden === false)",
+    )
+}
+
+/// A token with a prefix got an error and an empty field, and one that reads learnt so after the work.
+#[test]
+fn a_token_opens_its_folder_and_is_offered_what_it_may_do() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", OWN)]);
+    for key in ["team/plan", "team/ada/todo", "public/news", "private"] {
+        expect_exit(&server.client(&["put", key, key, "--token", OWN], b""), 0);
+    }
+    let browser = Browser::start();
+    let shows = |value: &str| browser.wait(value, &format!("document.getElementById('text')?.value === {value:?}"));
+
+    open_as(&browser, &server, "reader", &json!([{ "rights": ["read"], "prefixes": ["team/", "public/", "team/ada/"] }]));
+    wait_for(&browser, "The token may read these folders alone.");
+    assert_eq!(
+        browser.run("return [...document.querySelectorAll('#list .name a')].map((link) => link.textContent)"),
+        json!(["public/", "team/"])
+    );
+    click_line(&browser, "team/");
+    click_line(&browser, "plan");
+    shows("team/plan");
+    assert_eq!(controls(&browser), json!([]));
+    assert_eq!(
+        browser.run("return document.getElementById('text').readOnly && document.querySelector('#account .tag').innerText"),
+        "read only"
+    );
+    browser.picture("data-read-only");
+
+    open_as(
+        &browser,
+        &server,
+        "ada",
+        &json!([{ "rights": ["read"], "prefixes": ["team/"] }, { "rights": ["write"], "prefixes": ["team/ada/"] }]),
+    );
+    click_line(&browser, "plan");
+    shows("team/plan");
+    assert_eq!(controls(&browser), json!(["new", "import", "duplicate"]));
+    browser.click("#new");
+    browser.wait("a key that it may write", "document.getElementById('key')?.value === 'team/ada/'");
+    click_line(&browser, "ada/");
+    click_line(&browser, "todo");
+    shows("team/ada/todo");
+    assert_eq!(controls(&browser), json!(["new", "upload", "import", "delete-range", "edit", "expiry", "rename", "duplicate", "delete"]));
+    browser.click("#edit");
+    assert_eq!(browser.run("return document.activeElement.id"), "text");
+    browser.click("#account");
+    wait_for(&browser, "write on team/ada/");
+    browser.click("#log-out");
+    log_in(&browser, OWN);
+    browser.wait("all keys", &format!("{} !== undefined", line("private")));
+
+    // The logo led out of the data browser.
+    browser.click("#tokens-link");
+    wait_for(&browser, "write on team/ada/");
+    browser.click(".home");
+    browser.wait("the keys again", &format!("{} !== undefined", line("private")));
+    expect_quiet(&browser, &server, "401");
+    drop(browser);
+    server.stop();
+}
+
+#[test]
+fn a_link_has_the_folder_of_its_key_and_copied_code_reads_it() {
+    const KEY: &str = "notes/it's \"$(exit 1)\" \\ `a` & 日本🎉";
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", OWN)]);
+    expect_exit(&server.client(&["put", KEY, "the value", "--token", OWN], b""), 0);
+    let browser = Browser::start();
+    browser.open(&format!("{}/kv-store/admin/#q=exit", server.url));
+    log_in(&browser, OWN);
+    click_line(&browser, KEY);
+    let copied = |what: &str| {
+        browser.run("window.copied = null; navigator.clipboard.writeText = async (text) => { window.copied = text; }");
+        browser.click("#key-menu summary");
+        browser.click(&format!("#copy-{what}"));
+        browser.wait(what, "window.copied");
+        browser.run("return window.copied").as_str().expect("a text").to_owned()
+    };
+    for language in ["curl", "javascript", "python"] {
+        let code = copied(language);
+        assert!(!code.contains(OWN), "the token is in {code}");
+        assert_eq!(run_example(language, &code, OWN).trim_end(), "the value", "{code}");
+    }
+    browser.open_tab(&copied("link"));
+    log_in(&browser, OWN);
+    browser.wait(
+        "the key in its folder",
+        "document.querySelector('#list [aria-current]') && document.querySelector('#path a:last-child').innerText === 'notes'",
+    );
+    drop(browser);
+    server.stop();
+}

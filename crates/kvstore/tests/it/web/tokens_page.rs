@@ -1,0 +1,57 @@
+//! The page of tokens in the data browser.
+
+use crate::{
+    support::{
+        chromium::Browser,
+        running::{Server, expect_exit, kvstore, run},
+    },
+    web::data_browser::wait_for,
+};
+
+#[test]
+fn a_token_is_made_shown_once_and_revoked() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
+    let browser = Browser::start();
+    browser.open(&format!("{}/kv-store/admin/#tokens", server.url));
+    browser.wait("the question", "document.querySelector('#token') !== null");
+    browser.type_in("#token", "s3cret");
+    browser.click("#login button");
+    browser.wait("the link", "!document.querySelector('#tokens-link').hidden");
+    browser.wait("the button", "document.querySelector('#create-token') !== null");
+    browser.click("#create-token");
+    browser.wait("the form", "document.querySelector('#token-name') !== null");
+    browser.type_in("#token-name", "web-reader");
+    browser.click("#add-grant");
+    browser.type_in("#token-prefixes-1", "web:");
+    browser.picture("token-form");
+    browser.click("#new-token .filled");
+    browser.wait("the token", "document.querySelector('#made-token') !== null");
+    browser.picture("token-made");
+    let token = browser.run("return document.querySelector('#made-token').textContent");
+    let put = |key: &str| {
+        let mut command = kvstore(&["put", key, "1"]);
+        command.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", token.as_str().expect("a token"));
+        run(command, b"")
+    };
+    expect_exit(&put("web:a"), 0);
+    assert!(!put("other").status.success(), "it may write other keys");
+
+    browser.click("dialog .filled");
+    browser.wait("its line", "document.querySelector('#tokens tr')?.innerText.match(/read on all keys\\s+write on web:/)");
+    browser.picture("tokens");
+    assert!(!browser.run("return document.body.innerHTML").as_str().expect("a text").contains(token.as_str().expect("a token")));
+    browser.resize(400, 900);
+    assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth"), true);
+    let lines =
+        "const name = new Range(); name.selectNodeContents(document.querySelector('#tokens th')); return name.getClientRects().length";
+    assert_eq!(browser.run(lines), 1, "the name is not broken");
+    browser.picture("tokens-narrow");
+    browser.click("#tokens button");
+    browser.wait("the question", "document.querySelector('#ask-ok') !== null");
+    browser.click("#ask-ok");
+    wait_for(&browser, "web-reader was revoked.");
+    assert!(!put("web:a").status.success(), "a revoked token is good");
+    drop(browser);
+    server.stop();
+}
