@@ -25,6 +25,7 @@ mod open;
 mod read_tier;
 mod reader_threads;
 mod reads;
+mod replica;
 mod rocksdb;
 mod slow_disk;
 mod state;
@@ -49,9 +50,9 @@ pub use log::change_feed::ChangeFeed;
 #[cfg(feature = "mutants")]
 pub use mutant::mutate;
 pub use open::{
-    DATA_FORMAT, archive_names, archive_place, begin_cluster, begin_restore, check_database, check_embedded, holds_store, identify,
-    last_record, last_write, open_cluster, open_cluster_with_timeout, open_embedded, open_embedded_on, open_engine, open_memory,
-    open_memory_engine, open_memory_within, read_position, recover_cluster, restore_embedded, restore_point, trims_at_once,
+    CheckLog, DATA_FORMAT, archive_names, archive_place, begin_cluster, begin_restore, check_database, check_embedded, check_log,
+    holds_store, identify, last_record, last_write, open_cluster, open_cluster_with_timeout, open_embedded, open_embedded_on, open_engine,
+    open_memory, open_memory_engine, open_memory_within, read_position, recover_cluster, restore_embedded, restore_point, trims_at_once,
 };
 pub use tables::{ReadMode, Span, Table, Tables};
 pub use write_back::write_set::WriteSet;

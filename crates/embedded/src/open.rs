@@ -7,12 +7,12 @@ use kvstore_types::{FeedCursor, Revision, Timestamp};
 
 use crate::{
     cluster::{
-        Accept, ClusterStore, Membership, QuorumLog, RAFT, RaftLog, Replica, StateMachine, Timing, alone, catch_up, entry_id,
-        is_half_recovered, node_id, own_url, settle_alone,
+        Accept, ClusterStore, Membership, QuorumLog, RaftLog, StateMachine, Timing, alone, catch_up, check, entry_id, is_half_recovered,
+        node_id, own_url, settle_alone,
     },
     config::EmbeddedConfig,
     data_dir::{
-        self, Restored, Tokens,
+        self, RAFT, Restored, Tokens,
         identity::{Lineage, Owner, check_identity, cluster_name, restored_at},
     },
     durable::{DurableEngine, LogOf, read_only},
@@ -26,6 +26,7 @@ use crate::{
     },
     memory::MemoryEngine,
     mutant,
+    replica::Replica,
     rocksdb::{RocksEngine, RocksTables},
     store::Embedded,
     tables::Tables,
@@ -33,7 +34,7 @@ use crate::{
 pub use crate::{
     data_dir::{data_directory::identify, identity::DATA_FORMAT},
     disk::file_system::trims_at_once,
-    rocksdb::{check_database, check_embedded},
+    rocksdb::{CheckLog, check_database, check_embedded},
 };
 
 /// Opens, or makes, the embedded store in a data directory. Blocks while the log is checked and replayed.
@@ -178,6 +179,14 @@ pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(),
     engine
         .begin_cluster(&id, &origin)
         .map_err(|error| OpenError::Other(format!("{error}; mend that, and run `kvstore cluster recover` again")))
+}
+
+/// Checks the Raft log of a stopped node and returns the number of its entries. Pass this function to `check_embedded`.
+///
+/// # Errors
+/// The log is damaged, cannot be read, or starts after `applied`.
+pub fn check_log(dir: &Path, identity: &str, applied: RecordId) -> std::io::Result<u64> {
+    check(dir, identity, entry_id(applied).as_ref())
 }
 
 /// A cluster begins with what is there, and not with nothing.

@@ -20,8 +20,8 @@ use super::{
         TIMED_WRITE, TRANSFER, VOTE, WHO, WRITE,
     },
     raft_types::{LogId, Vote},
-    replica::Replica,
 };
+use crate::replica::Replica;
 
 /// How long another node's write waits for memory. Then it is taken all the same: that node has waited with it, and holds it too.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);

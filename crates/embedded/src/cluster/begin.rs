@@ -9,10 +9,9 @@ use super::{
     codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_stored_membership, encode_stored_membership},
     raft_log::{RaftLog, is_purged},
     raft_types::{Membership, StoredMembership},
-    replica::Replica,
     state_machine::StateMachine,
 };
-use crate::{limits::RESTORED_REVISIONS_SKIPPED, log::wal::RecordId, mutant};
+use crate::{limits::RESTORED_REVISIONS_SKIPPED, log::wal::RecordId, mutant, replica::Replica};
 
 /// The number by which nodes know each other: the first half of what tells their data from all others.
 pub(crate) fn node_id(identity: &str) -> Result<u64, OpenError> {

@@ -24,10 +24,9 @@ use super::{
     messages::HOLDS_ENTRY,
     peers::Purpose,
     raft_types::{LogId, Types, Vote, entry_id},
-    replica::Replica,
     term_starts,
 };
-use crate::mutant;
+use crate::{mutant, replica::Replica};
 
 /// How many entries without a write, as elections make them, the search for the last write goes back.
 const LOOK_BACK_MAX: usize = 64;

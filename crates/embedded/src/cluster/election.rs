@@ -7,7 +7,8 @@ use std::{sync::Arc, time::Duration};
 use openraft::{Instant as _, TokioInstant};
 use tokio::time::sleep;
 
-use super::{introduction::Eligibility, member::Member, replica::Replica};
+use super::{introduction::Eligibility, member::Member};
+use crate::replica::Replica;
 
 impl<E: Replica> Member<E> {
     /// Starts a pre-vote whenever the timer expires. Raft ignores the trigger on a leader and on a learner.

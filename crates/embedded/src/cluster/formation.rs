@@ -8,7 +8,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use openraft::BasicNode;
 
-use super::{introduction::Introduction, member::Member, replica::Replica, timing::POLL_INTERVAL};
+use super::{introduction::Introduction, member::Member, timing::POLL_INTERVAL};
+use crate::replica::Replica;
 
 impl<E: Replica> Member<E> {
     /// Waits until this node is a part of a cluster, and makes one where that falls to it. `objection` forbids the latter.

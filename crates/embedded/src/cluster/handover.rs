@@ -9,9 +9,9 @@ use tokio::time::sleep;
 use super::{
     introduction::{Eligibility, Introduction},
     member::Member,
-    replica::Replica,
     timing::POLL_INTERVAL,
 };
+use crate::replica::Replica;
 
 /// A successor may lack so many entries. The leader takes no writes until it has them.
 const LAG_MAX: u64 = 16;

@@ -7,8 +7,8 @@ use std::{sync::Arc, time::Duration};
 
 use openraft::{ServerState, async_runtime::WatchReceiver as _};
 
-use super::{leader::Leader, member::Member, replica::Replica, timing::RETRY_PAUSE};
-use crate::{mutant, store_time::StoreTime, writer::Writer};
+use super::{leader::Leader, member::Member, timing::RETRY_PAUSE};
+use crate::{mutant, replica::Replica, store_time::StoreTime, writer::Writer};
 
 impl<E: Replica> Member<E> {
     /// Notes who leads, until the node stops.

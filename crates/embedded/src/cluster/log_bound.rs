@@ -21,7 +21,6 @@ use super::{
     followers::{Need, Transfer},
     member::Member,
     raft_log::LogFile,
-    replica::Replica,
 };
 use crate::{
     config::ChangesKept,
@@ -29,6 +28,7 @@ use crate::{
     engine::Disk,
     log::archive_hold::HeldLog,
     mutant,
+    replica::Replica,
 };
 
 /// What a follower may hold beyond the changes that are kept, however small the data are.

@@ -28,12 +28,11 @@ use super::{
     quorum_log::QuorumLog,
     raft_types::{StoredMembership, Vote},
     read_rounds::ReadRounds,
-    replica::Replica,
     snapshot::Snapshots,
     state_machine::{Raft, StateMachine},
     timing::{RETRY_PAUSE, Timing},
 };
-use crate::{config::ChangesKept, mutant, reads::Reads, writer::Writer};
+use crate::{config::ChangesKept, mutant, reads::Reads, replica::Replica, writer::Writer};
 
 /// How long the answer to a write waits until this node has applied it too.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);

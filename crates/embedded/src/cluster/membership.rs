@@ -28,10 +28,9 @@ use super::{
     messages::CHANGE_MEMBERS,
     peers::Purpose,
     raft_types::Types,
-    replica::Replica,
     timing::{POLL_INTERVAL, POLL_TIMEOUT, RETRY_PAUSE},
 };
-use crate::mutant;
+use crate::{mutant, replica::Replica};
 
 /// How long a new node may take to be given the data.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3_600);

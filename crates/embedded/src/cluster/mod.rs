@@ -39,7 +39,6 @@ mod raft_log;
 mod raft_types;
 mod read_barrier;
 mod read_rounds;
-mod replica;
 mod snapshot;
 mod state_machine;
 mod status;
@@ -50,15 +49,12 @@ mod timing;
 pub(crate) use self::{
     begin::{alone, catch_up, is_half_recovered, node_id, own_url, settle_alone},
     quorum_log::QuorumLog,
-    raft_log::{RaftLog, check as check_log},
+    raft_log::{RaftLog, check},
     raft_types::entry_id,
-    replica::{CopyOrigin, Replica},
     state_machine::StateMachine,
     store::ClusterStore,
     timing::Timing,
 };
-/// The folder of a cluster's log in a data directory.
-pub(crate) const RAFT: &str = "raft";
 
 pub use self::{
     link::{BoxStream, Stream},

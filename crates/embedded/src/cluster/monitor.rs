@@ -7,7 +7,8 @@ use kvstore_storage::{ClusterStatus, MemberRole};
 use metrics::gauge;
 use tokio::time::{sleep, timeout};
 
-use super::{member::Member, replica::Replica, timing::POLL_INTERVAL};
+use super::{member::Member, timing::POLL_INTERVAL};
+use crate::replica::Replica;
 
 const UPKEEP_EVERY: Duration = Duration::from_secs(1);
 

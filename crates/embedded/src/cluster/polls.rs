@@ -13,9 +13,9 @@ use super::{
     exclusion::Cause,
     introduction::Eligibility,
     member::Member,
-    replica::Replica,
     timing::{POLL_INTERVAL, POLL_TIMEOUT},
 };
+use crate::replica::Replica;
 
 impl<E: Replica> Member<E> {
     /// The id and URL of each other member.

@@ -19,10 +19,9 @@ use super::{
     member::Member,
     messages::READ_INDEX,
     peers::Purpose,
-    replica::Replica,
     timing::{POLL_INTERVAL, RETRY_PAUSE},
 };
-use crate::{mutant, writer::Writer};
+use crate::{mutant, replica::Replica, writer::Writer};
 
 impl<E: Replica> Member<E> {
     /// Waits until this node has applied all that was committed before the call.

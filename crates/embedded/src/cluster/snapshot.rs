@@ -32,8 +32,8 @@ use super::{
     messages::{SNAPSHOT_END, SNAPSHOT_OFFER},
     raft_log::RaftLog,
     raft_types::{LogId, SnapshotMeta, Types, Vote, entry_id},
-    replica::{CopyOrigin, Replica},
 };
+use crate::replica::{CopyOrigin, Replica};
 
 pub(crate) type Snapshot = SnapshotOf<Types, SnapshotData>;
 

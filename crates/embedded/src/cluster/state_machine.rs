@@ -19,13 +19,13 @@ use super::{
     codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_cluster_number, decode_stored_membership, encode_stored_membership},
     proposals::Proposals,
     raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
-    replica::Replica,
     snapshot::{Snapshot, SnapshotData, Snapshots},
     term_starts,
 };
 use crate::{
     log::{change_feed::ChangeFeed, commit_record::CommitRecord, wal::LogOffset},
     mutant,
+    replica::Replica,
 };
 
 /// This node's part in Raft.

@@ -9,9 +9,8 @@ use super::{
     introduction::{Eligibility, Introduction, PeerReport},
     leader::Leader,
     member::Member,
-    replica::Replica,
 };
-use crate::{engine::WriteAvailability, log::CommitLog as _, mutant};
+use crate::{engine::WriteAvailability, log::CommitLog as _, mutant, replica::Replica};
 
 /// From this time for a sync on, health names the disk.
 const SYNC_SLOW: Duration = Duration::from_millis(300);

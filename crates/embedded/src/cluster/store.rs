@@ -27,12 +27,11 @@ use super::{
     network::Network,
     peers::{Connect, Peers},
     quorum_log::QuorumLog,
-    replica::Replica,
     snapshot::Snapshots,
     state_machine::{Raft, StateMachine},
     timing::Timing,
 };
-use crate::{config::EmbeddedConfig, limits::CLOSE_MS_MAX, reads::Reads};
+use crate::{config::EmbeddedConfig, limits::CLOSE_MS_MAX, reads::Reads, replica::Replica};
 
 /// The last answers to other nodes need so long.
 const LAST_ANSWERS: Duration = Duration::from_millis(100);

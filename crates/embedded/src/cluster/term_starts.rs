@@ -5,7 +5,8 @@
 use kvstore_storage::EngineError;
 use kvstore_types::encoding::{Reader as _, Writer as _};
 
-use super::{raft_types::LogId, replica::Replica};
+use super::raft_types::LogId;
+use crate::replica::Replica;
 
 const NAME: &str = "term-starts";
 const TERMS_MAX: usize = 1_024;

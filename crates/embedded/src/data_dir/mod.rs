@@ -14,3 +14,6 @@ pub(crate) use self::{
     from_backup::{RestoreTarget, holds_store},
     identity::new_id,
 };
+
+/// The folder of a cluster's log in a data directory.
+pub(crate) const RAFT: &str = "raft";

@@ -14,9 +14,9 @@ use super::{
     write_back::WhenFull,
 };
 use crate::{
-    cluster::{CopyOrigin, Replica},
     limits::CHECK_MEMORY_MB,
     log::{archive_hold::HeldLog, commit_record::CommitRecord, wal::RecordId},
+    replica::{CopyOrigin, Replica},
     state::State as _,
     tables::Tables,
 };

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::*;
-use crate::{cluster::Replica as _, rocksdb::RocksEngine};
+use crate::{replica::Replica as _, rocksdb::RocksEngine};
 
 /// A health check waited for a sync of the log, on an async worker, and with it all other requests.
 #[test]

@@ -11,7 +11,7 @@ mod options;
 mod stats;
 mod tables;
 
-pub use self::check::{check_database, check_embedded};
+pub use self::check::{CheckLog, check_database, check_embedded};
 #[cfg(test)]
 pub(crate) use self::stats::deletes_skipped_by;
 pub(crate) use self::tables::{RocksEngine, RocksTables};

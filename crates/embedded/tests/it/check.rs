@@ -37,7 +37,8 @@ impl CheckObserver for Seen {
 
 fn check(dir: &Path) -> (Checked, Seen) {
     let mut seen = Seen::default();
-    let checked = check_embedded(dir, &mut seen).expect("a data directory that nobody uses");
+    let checked =
+        check_embedded(dir, |_, _, _| unreachable!("a single node has no Raft log"), &mut seen).expect("a data directory that nobody uses");
     assert_eq!(checked.findings, seen.findings.len() as u64, "{:?}", seen.findings);
     (checked, seen)
 }
@@ -114,7 +115,8 @@ async fn what_the_store_wrote_is_sound() {
 async fn a_directory_in_use_is_not_checked() {
     let dir = TempDir::new().expect("a directory");
     let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START))).expect("a new store");
-    let refused = check_embedded(dir.path(), &mut Seen::default()).expect_err("refused");
+    let refused =
+        check_embedded(dir.path(), |_, _, _| unreachable!("a single node has no Raft log"), &mut Seen::default()).expect_err("refused");
     assert!(matches!(refused, OpenError::InUse(_)), "{refused}");
     store.shutdown().await.expect("flushed");
 }

@@ -16,7 +16,6 @@ use crate::{
         peers::Peers,
         quorum_log::QuorumLog,
         raft_types::{Entry, LogId, Proposal, SnapshotMeta, entry_id, log_id},
-        replica::Replica as _,
         snapshot::{SnapshotData, Snapshots},
         state_machine::StateMachine,
     },
@@ -26,6 +25,7 @@ use crate::{
         change_feed::{ChangeFeed, Found},
         commit_record::{After, CommitRecord, KeyChange},
     },
+    replica::Replica as _,
     rocksdb::RocksEngine,
 };
 

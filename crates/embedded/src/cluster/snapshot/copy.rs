@@ -6,8 +6,8 @@ use kvstore_types::DecodeError;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    cluster::replica::{CopyOrigin, Replica},
     mutant,
+    replica::{CopyOrigin, Replica},
 };
 
 pub(crate) struct Copy {

@@ -15,10 +15,7 @@ use kvstore_types::encoding::Reader as _;
 use parking_lot::Mutex;
 
 use super::copy::{Copy, damaged};
-use crate::{
-    cluster::{codec::text, replica::Replica},
-    disk::reserve,
-};
+use crate::{cluster::codec::text, disk::reserve, replica::Replica};
 
 /// A transfer in which no piece arrives for so long is given up, at both ends.
 pub(super) const PIECE_WAIT_MAX: Duration = Duration::from_secs(30);

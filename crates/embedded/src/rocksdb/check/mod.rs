@@ -25,30 +25,36 @@ use super::{
 };
 use crate::{
     clock_discipline::{ClockRecord, SAVED},
-    cluster::{RAFT, check_log, entry_id},
-    data_dir::{data_directory, format_1_mark},
+    data_dir::{RAFT, data_directory, format_1_mark},
     durable::{
         database::{stored_meta, stored_tip},
         read_only::ReadOnlyDatabase,
     },
     limits::CHECK_MEMORY_MB,
-    log::{commit_record::CommitRecord, wal::mark::Marked},
+    log::{
+        commit_record::CommitRecord,
+        wal::{RecordId, mark::Marked},
+    },
     tables::{
         Tables as _,
         layout::{META_PREFIX, POSITION, Record},
     },
 };
 
+/// Checks the Raft log of a cluster node and returns the number of its entries. The arguments are the log's directory, the identity of the
+/// store, and the last record that the storage engine has persisted.
+pub type CheckLog = fn(&Path, &str, RecordId) -> std::io::Result<u64>;
+
 /// Reads everything in a data directory that no process uses, and changes nothing. Damage is a finding, not an error. Blocks.
 ///
 /// # Errors
 /// The directory is in use, not ours, or of a newer version.
-pub fn check_embedded(root: &Path, observer: &mut dyn CheckObserver) -> Result<Checked, OpenError> {
+pub fn check_embedded(root: &Path, check_log: CheckLog, observer: &mut dyn CheckObserver) -> Result<Checked, OpenError> {
     let look = data_directory::look(root)?;
     if let Some(database) = &look.database {
         if root.join(RAFT).exists() {
             let mut checked = check_until(database, &look.identity, None, CHECK_MEMORY_MB, observer);
-            check_cluster_log(root, &look.identity, database, &mut checked, observer);
+            check_cluster_log(root, &look.identity, database, check_log, &mut checked, observer);
             return Ok(checked);
         }
         let marked = Marked::read(root, &look.identity, database);
@@ -64,10 +70,17 @@ pub fn check_embedded(root: &Path, observer: &mut dyn CheckObserver) -> Result<C
 }
 
 /// Checks the log that a node shares with the others of its cluster.
-fn check_cluster_log(root: &Path, identity: &str, database: &Path, checked: &mut Checked, observer: &mut dyn CheckObserver) {
+fn check_cluster_log(
+    root: &Path,
+    identity: &str,
+    database: &Path,
+    check_log: CheckLog,
+    checked: &mut Checked,
+    observer: &mut dyn CheckObserver,
+) {
     // A database that can't be opened is a finding already.
     let Ok(Ok(tip)) = RocksTables::open_read_only(database, CHECK_MEMORY_MB).map(|tables| stored_tip(&tables)) else { return };
-    match check_log(&root.join(RAFT), identity, entry_id(tip.record).as_ref()) {
+    match check_log(&root.join(RAFT), identity, tip.record) {
         Ok(entries) => checked.items += entries,
         Err(error) => {
             checked.findings += 1;

@@ -231,7 +231,7 @@ impl CheckObserver for Findings {
 
 fn check(root: &Path) -> Vec<String> {
     let mut findings = Findings::default();
-    check_embedded(root, &mut findings).expect("nobody uses it");
+    check_embedded(root, |_, _, _| unreachable!("a single node has no Raft log"), &mut findings).expect("nobody uses it");
     findings.0
 }
 
