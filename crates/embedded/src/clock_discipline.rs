@@ -61,7 +61,7 @@ pub(crate) enum Verdict {
     TurnBack(Timestamp),
 }
 
-pub(crate) struct ClockDiscipline {
+pub struct ClockDiscipline {
     clock: Arc<dyn Clock>,
     trial: Option<Trial>,
     /// See [`ClockRecord`].

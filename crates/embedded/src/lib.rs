@@ -5,7 +5,6 @@
 
 mod checkpoint;
 mod clock_discipline;
-mod cluster;
 mod commit;
 mod config;
 mod data_dir;
@@ -26,6 +25,7 @@ mod read_tier;
 mod reader_threads;
 mod reads;
 mod replica;
+pub mod replication;
 mod rocksdb;
 mod slow_disk;
 mod state;
@@ -38,21 +38,20 @@ mod write_back;
 mod write_state;
 mod writer;
 
-pub use cluster::{Accept, BoxStream, Connect, ListenerProblem, Membership, Stream};
 pub use config::{ChangesKept, EmbeddedConfig};
 pub use data_dir::{Restored, Tokens, data_directory::DataDirectory};
 pub use engine::{
     Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts, RoleOfNode, WriteAvailability,
 };
 pub use from_archive::ArchiveRestore;
-pub use limits::{CHECK_MEMORY_MB, ELECTION_TIMEOUT_MS_DEFAULT};
+pub use limits::CHECK_MEMORY_MB;
 pub use log::change_feed::ChangeFeed;
 #[cfg(feature = "mutants")]
 pub use mutant::mutate;
 pub use open::{
-    CheckLog, DATA_FORMAT, archive_names, archive_place, begin_cluster, begin_restore, check_database, check_embedded, check_log,
-    holds_store, identify, last_record, last_write, open_cluster, open_cluster_with_timeout, open_embedded, open_embedded_on, open_engine,
-    open_memory, open_memory_engine, open_memory_within, read_position, recover_cluster, restore_embedded, restore_point, trims_at_once,
+    CheckLog, DATA_FORMAT, archive_names, archive_place, begin_restore, check_database, check_embedded, holds_store, identify, last_record,
+    last_write, open_embedded, open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_within, read_position,
+    restore_embedded, restore_point, trims_at_once,
 };
 pub use tables::{ReadMode, Span, Table, Tables};
 pub use write_back::write_set::WriteSet;

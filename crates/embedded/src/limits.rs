@@ -9,10 +9,8 @@ pub const CHECK_MEMORY_MB: u64 = 256;
 pub(crate) const LOG_BYTES_MAX: u64 = 64 << 20;
 /// How long a group may be under way before the node says that it takes no writes.
 pub(crate) const WRITE_STALL_SECONDS: u64 = 30;
-/// The default election timeout of a cluster.
-pub const ELECTION_TIMEOUT_MS_DEFAULT: u64 = 1_000;
 /// How long a stopping node waits for a group that is under way, once nobody waits for its outcome.
-pub(crate) const CLOSE_MS_MAX: u64 = 5_000;
+pub const CLOSE_MS_MAX: u64 = 5_000;
 /// Slots of the table in which the committer finds whether a key changed since its header was loaded, 8 bytes each. Batches that wait
 /// with tens of thousands of keys leave most slots free.
 pub(crate) const RECENT_CHANGE_SLOTS: usize = 1 << 19;
@@ -22,7 +20,7 @@ pub(crate) const RECLAIM_TURN_ITEMS_MIN: usize = 1_000;
 pub(crate) const RECLAIM_ITEMS_PER_WRITTEN: usize = 2;
 /// Revisions that a store leaves out when it is first opened after a restore: more than the original gives in half a year of
 /// 50,000 batches a second.
-pub(crate) const RESTORED_REVISIONS_SKIPPED: u64 = 1_000_000_000_000;
+pub const RESTORED_REVISIONS_SKIPPED: u64 = 1_000_000_000_000;
 /// A restore from an archive also skips a random number of revisions below this limit.
 pub(crate) const RESTORED_REVISIONS_RANDOM_MAX: u64 = 100_000_000_000;
 /// The number of flushes after which a checkpoint or a restore fails if the last write is still not durable in the storage engine.

@@ -28,10 +28,12 @@ impl Default for MemoryHitRate {
 }
 
 impl MemoryHitRate {
+    #[inline]
     pub(crate) fn is_worth_asking(&self) -> bool {
         self.share.load(Ordering::Relaxed) >= WORTH || self.passed_over.fetch_add(1, Ordering::Relaxed) % TRY_EVERY == TRY_EVERY - 1
     }
 
+    #[inline]
     pub(crate) fn note(&self, answered: bool) {
         let share = i64::from(self.share.load(Ordering::Relaxed));
         let target = if answered { i64::from(ONE) } else { 0 };

@@ -11,11 +11,12 @@ pub fn mutate(name: String) {
 }
 
 #[cfg(feature = "mutants")]
-pub(crate) fn is(name: &str) -> bool {
+pub fn is(name: &str) -> bool {
     NAME.get().is_some_and(|own| own == name)
 }
 
 #[cfg(not(feature = "mutants"))]
-pub(crate) const fn is(_: &str) -> bool {
+#[inline]
+pub const fn is(_: &str) -> bool {
     false
 }

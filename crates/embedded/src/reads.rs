@@ -20,7 +20,7 @@ use crate::{
     reader_threads::ReaderThreads,
 };
 
-pub(crate) struct Reads<E: Engine> {
+pub struct Reads<E: Engine> {
     engine: Arc<E>,
     /// For single keys, and for pages, which hold more memory each.
     reads: ReaderThreads,
@@ -35,7 +35,7 @@ pub(crate) struct Reads<E: Engine> {
 }
 
 impl<E: Engine> Reads<E> {
-    pub(crate) fn start(engine: Arc<E>) -> std::io::Result<Self> {
+    pub fn start(engine: Arc<E>) -> std::io::Result<Self> {
         let (reads, scans) = (ReaderThreads::start("reader", READ_THREADS)?, ReaderThreads::start("scanner", SCAN_THREADS)?);
         let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
         let tokens = ReaderThreads::start("tokens", 1)?;
@@ -77,7 +77,7 @@ impl<E: Engine> Reads<E> {
         }
     }
 
-    pub(crate) async fn read(&self, key: &Key, projection: Projection, now: Timestamp) -> Result<Option<Entry>, StoreError> {
+    pub async fn read(&self, key: &Key, projection: Projection, now: Timestamp) -> Result<Option<Entry>, StoreError> {
         match self.read_from_memory(|tier| self.engine.get(key, projection, now, tier)) {
             Err(EngineError::WouldBlock) => {
                 let (key, readers) = (key.clone(), if key.is_of_access_document() { &self.tokens } else { &self.reads });
@@ -88,7 +88,7 @@ impl<E: Engine> Reads<E> {
     }
 
     /// `now` is asked again after each wait: an entry may be renewed, or expire, meanwhile.
-    pub(crate) async fn read_each(
+    pub async fn read_each(
         &self,
         mut keys: &[&str],
         now: impl Fn() -> Timestamp,
@@ -108,7 +108,7 @@ impl<E: Engine> Reads<E> {
         Ok(())
     }
 
-    pub(crate) async fn read_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    pub async fn read_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
         if keys.len() <= NEAR_ENTRIES_MAX {
             let near = match self.engine.get_many_from_memory(keys, now, ReadTier::Cache) {
                 Err(EngineError::WouldBlock) => ask(&self.many_hits, || self.engine.get_many_from_memory(keys, now, ReadTier::Memory)),
@@ -122,7 +122,7 @@ impl<E: Engine> Reads<E> {
         self.read_from_disk(&self.scans, held_bytes, move |engine| engine.get_many(&keys, now)).await
     }
 
-    pub(crate) async fn read_range(&self, scan: &RangeQuery, now: Timestamp) -> Result<Held<Page>, StoreError> {
+    pub async fn read_range(&self, scan: &RangeQuery, now: Timestamp) -> Result<Held<Page>, StoreError> {
         let near = if scan.limit <= NEAR_ENTRIES_MAX {
             ask(&self.scan_hits, || self.engine.read_range(scan, now, ReadTier::Memory))
         } else {
@@ -137,13 +137,13 @@ impl<E: Engine> Reads<E> {
         }
     }
 
-    pub(crate) async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
+    pub async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
         checkpoint::check_room(&*self.engine)?;
         let engine = Arc::clone(&self.engine);
         tokio::task::spawn_blocking(move || checkpoint::make(&*engine)).await.map_err(|error| StoreError::Checkpoint(error.to_string()))?
     }
 
-    pub(crate) async fn changes(&self, mut query: FeedQuery, wait: Duration) -> Result<Held<FeedPage>, StoreError> {
+    pub async fn changes(&self, mut query: FeedQuery, wait: Duration) -> Result<Held<FeedPage>, StoreError> {
         let changes = self.engine.change_feed().ok_or(NO_CHANGES)?;
         let deadline = tokio::time::Instant::now() + wait;
         let search = Search { end: changes.end().record, until: Instant::now() + Duration::from_millis(CHANGES_SEARCH_MS_MAX) };
@@ -178,7 +178,7 @@ impl<E: Engine> Reads<E> {
     }
 
     /// Reads something small, and says how long it took.
-    pub(crate) async fn probe(&self) -> Result<Duration, StoreError> {
+    pub async fn probe(&self) -> Result<Duration, StoreError> {
         let start = Instant::now();
         // Not through the readers' queue: an overloaded node is still healthy.
         let engine = Arc::clone(&self.engine);

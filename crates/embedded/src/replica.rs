@@ -14,14 +14,14 @@ use crate::{
 
 /// The node that a copy was made by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CopyOrigin {
+pub enum CopyOrigin {
     /// Its files are this node's tables: damage in them is damage here.
     ThisNode,
     OtherNode,
 }
 
 /// An engine that applies what a quorum has committed.
-pub(crate) trait Replica: Engine {
+pub trait Replica: Engine {
     /// The last record that was applied.
     fn applied(&self) -> RecordId;
 

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// A state that records are applied to, one after the other.
-pub(crate) trait State: Send + Sync {
+pub trait State: Send + Sync {
     /// The number of its contents: those that take their place have another.
     fn generation(&self) -> u64;
 

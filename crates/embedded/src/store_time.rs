@@ -18,7 +18,7 @@ use crate::{
     engine::{Engine, WriteAvailability},
 };
 
-pub(crate) struct StoreTime {
+pub struct StoreTime {
     clock: Arc<dyn Clock>,
     /// The greatest time seen, in microseconds, times two; odd while it stands. One word, so that no reader can take a later time than
     /// the group that is just beginning.
@@ -53,7 +53,7 @@ impl StoreTime {
     }
 
     /// Goes on from the last stamp that was given.
-    pub(crate) fn new(clock: Arc<dyn Clock>, last: Timestamp) -> Self {
+    pub fn new(clock: Arc<dyn Clock>, last: Timestamp) -> Self {
         Self { clock, seen: AtomicI64::new(packed(last.next())) }
     }
 
@@ -65,7 +65,7 @@ impl StoreTime {
     }
 
     /// The time for a read.
-    pub(crate) fn now(&self) -> Timestamp {
+    pub fn now(&self) -> Timestamp {
         loop {
             let seen = self.seen.load(Ordering::Acquire);
             if seen & STANDS != 0 {
@@ -96,12 +96,13 @@ impl StoreTime {
     }
 
     /// What the clock says, whatever stamps were given.
-    pub(crate) fn clock(&self) -> Timestamp {
+    pub fn clock(&self) -> Timestamp {
         self.clock.now()
     }
 
     /// Takes note of a stamp that was given outside of a group: stamps run ahead of a clock that stands, and reads must not fall behind writes.
-    pub(crate) fn reached(&self, stamp: Timestamp) {
+    #[inline]
+    pub fn reached(&self, stamp: Timestamp) {
         self.seen.fetch_max(packed(stamp), Ordering::AcqRel);
     }
 }

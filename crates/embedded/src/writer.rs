@@ -16,10 +16,10 @@ use crate::{
     watchdog::Watchdog,
 };
 
-pub(crate) struct Writer<E: Engine> {
+pub struct Writer<E: Engine> {
     engine: Arc<E>,
-    pub(crate) committer: Arc<Committer>,
-    pub(crate) time: Arc<StoreTime>,
+    pub committer: Arc<Committer>,
+    pub time: Arc<StoreTime>,
     expiry_sweeper: ExpirySweeper,
     watchdog: Watchdog,
 }
@@ -27,7 +27,7 @@ pub(crate) struct Writer<E: Engine> {
 impl<E: Engine> Writer<E> {
     /// Starts the committer and, if `reclaim_every` is set, the expiry sweeper that deletes expired entries. A cluster passes no `discipline`,
     /// because it corrects its clock itself.
-    pub(crate) fn start(
+    pub fn start(
         engine: &Arc<E>,
         time: StoreTime,
         discipline: Option<ClockDiscipline>,
@@ -40,13 +40,13 @@ impl<E: Engine> Writer<E> {
         Ok(Self { engine: Arc::clone(engine), committer, time, expiry_sweeper, watchdog })
     }
 
-    pub(crate) async fn write(&self, batch: Arc<WriteBatch>, reads: &Reads<E>) -> Result<Outcome, StoreError> {
+    pub async fn write(&self, batch: Arc<WriteBatch>, reads: &Reads<E>) -> Result<Outcome, StoreError> {
         self.check_room(batch.only_deletes())?;
         let headers = Some(reads.headers(&batch).await?);
         self.committer.submit(Proposal { batch, headers }).await
     }
 
-    pub(crate) async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+    pub async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
         self.check_room(false)?;
         self.committer.submit_restore(batch).await
     }
@@ -67,7 +67,7 @@ impl<E: Engine> Writer<E> {
     ///
     /// # Errors
     /// A write does not end.
-    pub(crate) async fn stop(&self) -> Result<(), StoreError> {
+    pub async fn stop(&self) -> Result<(), StoreError> {
         // First: the expiry sweeper may wait for a write that does not end.
         self.committer.stop().await?;
         self.expiry_sweeper.stop();

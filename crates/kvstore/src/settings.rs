@@ -162,7 +162,7 @@ pub(crate) struct Settings {
 
     /// How long a cluster node waits for its leader before it starts an election, in milliseconds. Use the same value on all nodes: at least
     /// five times their round-trip time and twice the time of a disk sync
-    #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT_MS", value_name = "MS", default_value_t = kvstore_embedded::ELECTION_TIMEOUT_MS_DEFAULT)]
+    #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT_MS", value_name = "MS", default_value_t = kvstore_cluster::ELECTION_TIMEOUT_MS_DEFAULT)]
     pub(crate) election_timeout_ms: u64,
 
     /// The memory budget of caches, write buffers and requests in flight, in MiB; or with a unit, as 512M or 2G

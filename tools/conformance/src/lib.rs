@@ -13,6 +13,7 @@ mod checkpoints;
 mod checks;
 mod clauses;
 mod conditions;
+pub mod data_dirs;
 mod durability;
 pub mod engine;
 mod expiry;

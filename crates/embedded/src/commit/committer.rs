@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// The handle by which batches reach the committer's thread.
-pub(crate) struct Committer {
+pub struct Committer {
     queue: Arc<Queue<Job>>,
     progress: Arc<Progress>,
     stopping: AtomicBool,
@@ -136,7 +136,7 @@ impl Committer {
     }
 
     /// Has something done in turn with the writes.
-    pub(crate) fn take_turn(&self, task: Task) -> Result<(), Refused> {
+    pub fn take_turn(&self, task: Task) -> Result<(), Refused> {
         self.queue.push(Job::Task(task)).map(|mut place| place.leave())
     }
 
@@ -155,7 +155,7 @@ impl Committer {
     }
 
     /// Waits until the store can't go on.
-    pub(crate) async fn failed(&self) -> String {
+    pub async fn failed(&self) -> String {
         let mut failure = self.failure.clone();
         let reason = failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
         match reason {
@@ -165,11 +165,12 @@ impl Committer {
         }
     }
 
+    #[inline]
     pub(crate) fn progress(&self) -> &Progress {
         &self.progress
     }
 
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.stopping.store(true, Ordering::Release);
         self.queue.close();
     }

@@ -20,6 +20,7 @@ impl Progress {
     }
 
     /// Whether a job has been under way for longer than any should be.
+    #[inline]
     pub(crate) fn is_stalled(&self) -> bool {
         let steps = self.steps.load(Ordering::Relaxed);
         steps % 2 == 1 && self.stalled_at.load(Ordering::Relaxed) == steps

@@ -27,7 +27,7 @@ impl<J> Default for Queue<J> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refused {
+pub enum Refused {
     Full,
     Closed,
 }

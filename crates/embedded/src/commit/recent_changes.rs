@@ -12,7 +12,7 @@ use crate::limits::RECENT_CHANGE_SLOTS;
 
 /// The last change of each slot's keys since this was made.
 #[derive(Debug)]
-pub(crate) struct RecentChanges {
+pub struct RecentChanges {
     /// 0 where there was none.
     slots: Vec<u64>,
     hasher: RandomState,

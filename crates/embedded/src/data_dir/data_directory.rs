@@ -8,7 +8,7 @@
 //! MARK          how far acknowledged writes go (`log/wal/mark.rs`); ACCEPT_LOSS beside it lets one start go on without the missing ones
 //! ARCHIVE       the place of the continuous archive, and the last record that it has (`log/archive_hold.rs`)
 //! damaged/      tails that were cut off a damaged log; of a cluster's node also the log from before `cluster recover`
-//! raft/         the log of a cluster's node; beside it LOG_ENDS and EXCLUDED (`cluster/divergence.rs`)
+//! raft/         the log of a cluster's node; beside it LOG_ENDS and EXCLUDED (`crates/cluster/src/membership/divergence.rs`)
 //! RESERVE       room on the disk for a start; RESERVED_INODES/ beside it, room for new files
 //! checkpoints/  copies that are being read; what is there at a start is left over
 //! RESTORING     a restore is under way, or was cut short: this is no data directory yet

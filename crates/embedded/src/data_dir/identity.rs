@@ -87,7 +87,7 @@ impl Lineage {
 }
 
 /// The name in an archive of the cluster with this number.
-pub(crate) fn cluster_name(number: u32) -> String {
+pub fn cluster_name(number: u32) -> String {
     format!("cluster-{number:08x}")
 }
 
@@ -127,7 +127,7 @@ fn record_after(text: &str, words: &str) -> Option<RecordId> {
     Some(RecordId { number: number.parse().ok()?, run: run.parse().ok()? })
 }
 
-pub(crate) fn new_id() -> io::Result<String> {
+pub fn new_id() -> io::Result<String> {
     let mut id = [0_u8; 16];
     getrandom::fill(&mut id).map_err(io::Error::other)?;
     Ok(format!("{:032x}", u128::from_be_bytes(id)))

@@ -9,11 +9,11 @@ mod lock;
 pub(crate) mod open_errors;
 mod unwritten;
 
-pub use self::{from_backup::Restored, identity::Tokens};
-pub(crate) use self::{
-    from_backup::{RestoreTarget, holds_store},
-    identity::new_id,
+pub(crate) use self::from_backup::{RestoreTarget, holds_store};
+pub use self::{
+    from_backup::Restored,
+    identity::{Tokens, new_id},
 };
 
 /// The folder of a cluster's log in a data directory.
-pub(crate) const RAFT: &str = "raft";
+pub const RAFT: &str = "raft";

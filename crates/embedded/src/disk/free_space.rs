@@ -18,7 +18,7 @@ const FREE_INODES_MIN: u64 = 64;
 
 /// How many bytes of old log files must be deleted so that the next log file fits above the free-space threshold. Deleting them only below
 /// the threshold would reject writes once for every new file.
-pub(crate) const fn bytes_to_free(floor_bytes: u64, free_bytes: u64) -> u64 {
+pub const fn bytes_to_free(floor_bytes: u64, free_bytes: u64) -> u64 {
     floor_bytes.saturating_add(SEGMENT_BYTES + SEGMENT_BYTES / 4).saturating_sub(free_bytes)
 }
 

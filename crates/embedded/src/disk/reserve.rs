@@ -21,10 +21,10 @@ pub(crate) const INODES: &str = "RESERVED_INODES";
 /// Made for a moment.
 const PROBE: &str = "PROBE";
 /// What a start of a small store writes.
-pub(crate) const START_BYTES: u64 = 16 << 20;
+pub const START_BYTES: u64 = 16 << 20;
 /// The same for a store with a log of full length. With as much room RocksDB goes on after a full disk: it wants to see its largest write buffer
 /// free.
-pub(crate) const RUNNING_BYTES: u64 = LOG_BYTES_MAX + START_BYTES;
+pub const RUNNING_BYTES: u64 = LOG_BYTES_MAX + START_BYTES;
 /// Files that a start makes before it deletes any, about.
 const INODES_KEPT: u64 = 32;
 

@@ -14,7 +14,7 @@ pub(crate) fn remove_if_there(file: &Path) -> io::Result<()> {
 }
 
 /// A reader finds the old contents or the new, also after a power loss.
-pub(crate) fn write_atomically(path: &Path, contents: &str) -> io::Result<()> {
+pub fn write_atomically(path: &Path, contents: &str) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;
     file.write_all(contents.as_bytes())?;

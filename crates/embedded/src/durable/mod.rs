@@ -56,13 +56,13 @@ use crate::{
 };
 
 /// A cluster's data directory whose log is to be opened.
-pub(crate) struct LogOf<'a> {
-    pub(crate) root: &'a Path,
-    pub(crate) identity: &'a str,
+pub struct LogOf<'a> {
+    pub root: &'a Path,
+    pub identity: &'a str,
     /// The state has all up to this record.
-    pub(crate) applied: RecordId,
+    pub applied: RecordId,
     /// The cluster begins with what is in the state: there is no log yet.
-    pub(crate) begins: bool,
+    pub begins: bool,
 }
 
 pub(crate) type OpenLog<'a> = dyn FnMut(LogOf<'_>) -> Result<Arc<dyn CommitLog>, OpenError> + 'a;
@@ -70,7 +70,7 @@ pub(crate) type OpenLog<'a> = dyn FnMut(LogOf<'_>) -> Result<Arc<dyn CommitLog>,
 /// Makes a database of the tables that a start has opened.
 type Start<'a, T> = dyn FnMut(T, &EngineContext) -> Result<Database<T>, OpenError> + 'a;
 
-pub(crate) struct DurableEngine<T: Tables> {
+pub struct DurableEngine<T: Tables> {
     // First: it ends before the data directory can be opened again.
     _write_back: WriteBack,
     pub(crate) database: Arc<ArcSwap<Database<T>>>,
@@ -82,12 +82,12 @@ pub(crate) struct DurableEngine<T: Tables> {
 
 impl<T: Tables> DurableEngine<T> {
     /// Opens the data directory, or makes it. Damage in the log's tail is cut and logged, any other damage refused.
-    pub(crate) fn open(config: &EmbeddedConfig) -> Result<Self, OpenError> {
+    pub fn open(config: &EmbeddedConfig) -> Result<Self, OpenError> {
         Self::open_as(config, Owner::Node, &mut start::start)
     }
 
     /// Opens the data directory of a node of a cluster, or makes it. Its log is opened by `log`.
-    pub(crate) fn open_member(config: &EmbeddedConfig, log: &mut OpenLog<'_>) -> Result<Self, OpenError> {
+    pub fn open_member(config: &EmbeddedConfig, log: &mut OpenLog<'_>) -> Result<Self, OpenError> {
         Self::open_as(config, Owner::Cluster, &mut |tables, context| {
             let (directory, tip) = (&context.directory, stored_tip(&tables).map_err(start_error)?);
             let (begins, applied) = (directory.begins_with(tip.record), directory.as_entry(tip.record));

@@ -22,12 +22,12 @@ use crate::{
 };
 
 impl<T: Tables> DurableEngine<T> {
-    pub(crate) fn id(&self) -> &str {
+    pub fn id(&self) -> &str {
         self.context.directory.identity()
     }
 
     /// Has a cluster begin with these data, under an id, once they are opened again. `origin`: their name in an archive until now.
-    pub(crate) fn begin_cluster(&self, id: &str, origin: &str) -> Result<(), EngineError> {
+    pub fn begin_cluster(&self, id: &str, origin: &str) -> Result<(), EngineError> {
         let database = self.database.load();
         database.write_back(WhenFull::Fail)?;
         database.tables.flush(true)?;

@@ -41,15 +41,15 @@ pub(crate) struct Note {
 
 /// What is held at one moment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct HeldLog {
-    pub(crate) after: u64,
-    pub(crate) bytes_max: u64,
+pub struct HeldLog {
+    pub after: u64,
+    pub bytes_max: u64,
 }
 
 impl HeldLog {
     /// Whether a file is held that ends with this record, and is followed by so many bytes. `room_bytes`: how large the log could be before the
     /// disk is down to its floor. The other half of that is left to the tables.
-    pub(crate) fn holds(self, last: u64, later_bytes: u64, room_bytes: u64) -> bool {
+    pub fn holds(self, last: u64, later_bytes: u64, room_bytes: u64) -> bool {
         last > self.after && later_bytes < self.bytes_max.min(room_bytes / 2)
     }
 }

@@ -23,7 +23,8 @@ use kvstore_types::{FeedCursor, FeedPage, FeedQuery};
 use parking_lot::RwLock;
 use tokio::sync::oneshot;
 
-pub(crate) use self::waiters::{Found, Woken};
+pub use self::waiters::Found;
+pub(crate) use self::waiters::Woken;
 use self::{
     applied::{Applied, place_after},
     history::History,
@@ -112,13 +113,13 @@ impl ChangeFeed {
     }
 
     /// The feed of a history that is applied up to `end`.
-    pub(crate) fn new(history: Arc<dyn History>, end: FeedCursor, budget: Budget) -> Self {
+    pub fn new(history: Arc<dyn History>, end: FeedCursor, budget: Budget) -> Self {
         let tail = Tail { end, copied: 0, latest: LatestRecords::new(&budget), waiters: Waiters::default() };
         Self { budget, history, tail: RwLock::new(tail), opened_at: RecordId { number: end.record, run: end.run } }
     }
 
     /// Shows a record, once it is applied.
-    pub(crate) fn publish(&self, id: RecordId, changes: &CommitRecord, next: LogOffset) {
+    pub fn publish(&self, id: RecordId, changes: &CommitRecord, next: LogOffset) {
         // One thread writes, so the end stays where it is meanwhile.
         let (before, is_wanted, record_bytes_max) = {
             let tail = self.tail.read();
@@ -136,7 +137,7 @@ impl ChangeFeed {
     }
 
     /// The place after all that is applied.
-    pub(crate) fn end(&self) -> FeedCursor {
+    pub fn end(&self) -> FeedCursor {
         self.tail.read().end
     }
 
@@ -152,7 +153,7 @@ impl ChangeFeed {
     }
 
     /// Goes on after a copy from another node. The changes in between are unknown: every earlier cursor ends, also that of a waiting listener.
-    pub(crate) fn restart(&self, id: RecordId) {
+    pub fn restart(&self, id: RecordId) {
         let mut tail = self.tail.write();
         if !mutant::is("listeners-sleep-through-a-copy") {
             let before = tail.end;
@@ -164,17 +165,17 @@ impl ChangeFeed {
     }
 
     /// Invalidates the cursors before a record, as if the log began there.
-    pub(crate) fn forget_until(&self, record: u64) {
+    pub fn forget_until(&self, record: u64) {
         self.tail.write().copied = record;
     }
 
     /// Has cursors carry what tells this history from others, once that is known.
-    pub(crate) fn belongs_to(&self, store: u32) {
+    pub fn belongs_to(&self, store: u32) {
         self.tail.write().end.store = store;
     }
 
     /// Lets those who wait go: there will be nothing new.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.tail.write().waiters.close();
     }
 
@@ -192,7 +193,7 @@ impl ChangeFeed {
     ///
     /// # Errors
     /// [`EngineError::Purged`] where the place is not in the log any more, or never was; a read failed, or would block.
-    pub(crate) fn read(&self, query: &FeedQuery, found: &Found, tier: ReadTier) -> Result<Held<FeedPage>, EngineError> {
+    pub fn read(&self, query: &FeedQuery, found: &Found, tier: ReadTier) -> Result<Held<FeedPage>, EngineError> {
         self.read_until(query, found, tier, Instant::now() + Duration::from_millis(CHANGES_TURN_MS_MAX))
     }
 

@@ -28,30 +28,30 @@ pub(crate) fn request_bytes(key: &str, record_len: usize) -> u32 {
 
 /// What a group of writes did.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct CommitRecord {
+pub struct CommitRecord {
     /// Where the store stands after it.
-    pub(crate) position: Position,
+    pub position: Position,
     /// The bytes that all idempotency records take after it.
-    pub(crate) request_bytes: u64,
+    pub request_bytes: u64,
     /// Batches one after the other; a key that several of them changed is there as often.
-    pub(crate) keys: Vec<KeyChange>,
-    pub(crate) requests: Vec<RequestChange>,
+    pub keys: Vec<KeyChange>,
+    pub requests: Vec<RequestChange>,
     /// Values that are kept beside the data, by their names.
-    pub(crate) meta: Vec<(String, Vec<u8>)>,
+    pub meta: Vec<(String, Vec<u8>)>,
 }
 
 /// What became of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct KeyChange {
-    pub(crate) key: Key,
+pub struct KeyChange {
+    pub key: Key,
     /// What was stored under it, also if it had expired: its value and its place in the index by expiry must go.
-    pub(crate) before: Option<Stored>,
-    pub(crate) after: After,
+    pub before: Option<Stored>,
+    pub after: After,
 }
 
 /// As much of an entry as finds all that is stored of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Stored {
+pub struct Stored {
     pub(crate) revision: Revision,
     pub(crate) expires_at: Option<Timestamp>,
     /// Whether its value lies apart from its record.
@@ -60,7 +60,7 @@ pub(crate) struct Stored {
 
 /// The new state of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum After {
+pub enum After {
     Put(Header, Value),
     /// Deleted by the batch of this revision.
     Deleted(Revision),
@@ -70,7 +70,7 @@ pub(crate) enum After {
 
 /// What became of an idempotency record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum RequestChange {
+pub enum RequestChange {
     /// It is kept, in place of one that had ended.
     Kept { key: IdempotencyKey, record: IdempotencyRecord, ended: Option<Timestamp> },
     /// It is gone: its time was over, or there were too many.
@@ -79,7 +79,7 @@ pub(crate) enum RequestChange {
 
 impl CommitRecord {
     /// When the first of the entries that it puts expires, if one does.
-    pub(crate) fn first_expiry(&self) -> Option<Timestamp> {
+    pub fn first_expiry(&self) -> Option<Timestamp> {
         let expiry = |change: &KeyChange| if let After::Put(header, _) = &change.after { header.expires_at } else { None };
         self.keys.iter().filter_map(expiry).min()
     }

@@ -22,7 +22,7 @@ use self::{change_feed::ChangeFeed, commit_record::CommitRecord, wal::LogFigures
 use crate::{config::ChangesKept, state::State};
 
 /// Orders records, and has them applied.
-pub(crate) trait CommitLog: Send + Sync {
+pub trait CommitLog: Send + Sync {
     /// Returns once the record is durable and applied, so that readers see it. One thread calls it at a time.
     ///
     /// # Errors

@@ -14,4 +14,5 @@ mod tables;
 pub use self::check::{CheckLog, check_database, check_embedded};
 #[cfg(test)]
 pub(crate) use self::stats::deletes_skipped_by;
-pub(crate) use self::tables::{RocksEngine, RocksTables};
+pub use self::tables::RocksEngine;
+pub(crate) use self::tables::RocksTables;

@@ -26,9 +26,9 @@ use crate::{
 };
 
 /// The engine that is served.
-pub(crate) type RocksEngine = DurableEngine<RocksTables>;
+pub type RocksEngine = DurableEngine<RocksTables>;
 
-pub(crate) struct RocksTables {
+pub struct RocksTables {
     pub(super) db: DB,
     resources: Arc<Resources>,
     damage: Damage,

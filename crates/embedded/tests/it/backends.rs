@@ -2,10 +2,7 @@
 
 use kvstore_conformance::{EAGER, NEED_KEEPING, conclude, engine, suite, unproven_of_stores};
 
-use crate::{
-    cluster::ClusterOf,
-    fixtures::{Embedded, EngineKind, EngineOf, Memory},
-};
+use crate::fixtures::{Embedded, EngineKind, EngineOf, Memory};
 
 #[test]
 fn memory_conforms() {
@@ -32,12 +29,6 @@ fn embedded_conforms() {
 #[test]
 fn embedded_conforms_while_it_reclaims_eagerly() {
     suite(&|| Embedded::fixture(EAGER));
-}
-
-#[test]
-fn a_cluster_conforms_through_any_node() {
-    let report = suite(&|| ClusterOf::fixture(None));
-    assert_eq!(unproven_of_stores(&report), Vec::<&str>::new(), "clauses that no passed case cites");
 }
 
 #[test]

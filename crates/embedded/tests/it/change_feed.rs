@@ -2,13 +2,11 @@
 
 use std::{fs, sync::Arc, time::Duration};
 
-use kvstore_conformance::{EAGER, START};
+use kvstore_conformance::{EAGER, START, data_dirs::config};
 use kvstore_embedded::{ChangesKept, EmbeddedConfig, open_embedded, open_memory};
 use kvstore_storage::{ManualClock, RefusalClass, Store, StoreError};
 use kvstore_types::{ChangeEvent, FeedCursor, FeedQuery, Item, Key, Mutation, Projection, Value, WriteBatch};
 use tempfile::TempDir;
-
-use crate::fixtures::config;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

@@ -2,14 +2,15 @@
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
-use kvstore_conformance::START;
+use kvstore_conformance::{
+    START,
+    data_dirs::{config, copy_dir},
+};
 use kvstore_embedded::{check_embedded, open_embedded};
 use kvstore_storage::{CheckObserver, CheckProgress, Checked, Finding, ManualClock, OpenError, Store};
 use kvstore_types::{Header, IdempotencyKey, Item, Key, Mutation, Revision, Timestamp, Ttl, WriteBatch};
 use rocksdb::{ColumnFamilyDescriptor, DB, IteratorMode, Options};
 use tempfile::TempDir;
-
-use crate::fixtures::{config, copy_dir};
 
 const LARGE: usize = 10_000;
 

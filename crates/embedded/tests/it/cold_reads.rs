@@ -2,13 +2,11 @@
 
 use std::{path::Path, sync::Arc};
 
-use kvstore_conformance::START;
+use kvstore_conformance::{START, data_dirs::config};
 use kvstore_embedded::{EmbeddedConfig, Engine, ReadTier, open_embedded, open_engine};
 use kvstore_storage::{ManualClock, MemoryPlan};
 use kvstore_types::{Item, Key, Mutation, Projection, WriteBatch};
 use tempfile::TempDir;
-
-use crate::fixtures::config;
 
 const ENTRIES: u32 = 60_000;
 const PER_BATCH: u32 = 2_000;

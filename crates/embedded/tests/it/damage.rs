@@ -7,13 +7,14 @@ use std::{
     time::Duration,
 };
 
-use kvstore_conformance::{EAGER, START};
+use kvstore_conformance::{
+    EAGER, START,
+    data_dirs::{config, copy_dir},
+};
 use kvstore_embedded::open_embedded;
 use kvstore_storage::{ManualClock, OpenError, Store, StoreError, StoreState};
 use kvstore_types::{Condition, Consistency, Entry, Item, Key, Mutation, Projection, WriteBatch};
 use tempfile::TempDir;
-
-use crate::fixtures::{config, copy_dir};
 
 const KEYS: usize = 2_000;
 

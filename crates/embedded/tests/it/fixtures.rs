@@ -11,15 +11,15 @@ use std::{
 };
 
 use async_trait::async_trait;
-use kvstore_conformance::{Fixture, START, Stop, engine::EngineFixture};
+use kvstore_conformance::{
+    Fixture, START, Stop,
+    data_dirs::{config, copy_dir},
+    engine::EngineFixture,
+};
 use kvstore_embedded::{EmbeddedConfig, Engine, open_embedded, open_engine, open_memory, open_memory_engine, open_memory_within};
 use kvstore_storage::{Budget, Checkpoint, Clock, ManualClock, MemoryPlan, OpenError, Store};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
-
-pub(crate) fn config(dir: &Path, reclaim_every: Option<Duration>) -> EmbeddedConfig {
-    EmbeddedConfig { memory: MemoryPlan::from_mb(64), free_space_floor_bytes: 0, reclaim_every, ..EmbeddedConfig::new(dir) }
-}
 
 /// The specification.
 pub(crate) struct Memory {
@@ -178,23 +178,6 @@ async fn released(store: Arc<dyn Store>) -> Result<(), Stop> {
         }
     });
     waited.await.map_err(|_| Stop::Failed("the case still holds the store that it reopens".into()))
-}
-
-/// Copies a directory as it is at a moment, if nothing but expiry goes on in it.
-pub(crate) fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
-    fs::create_dir(to)?;
-    let mut items = fs::read_dir(from)?.collect::<Result<Vec<_>, _>>()?;
-    // The mark first: in a crash it is never ahead of the log.
-    items.sort_by_key(|item| item.file_name() != "MARK");
-    for item in items {
-        let target = to.join(item.file_name());
-        if item.file_type()?.is_dir() {
-            copy_dir(&item.path(), &target)?;
-        } else {
-            fs::copy(item.path(), target)?;
-        }
-    }
-    Ok(())
 }
 
 /// An engine for the engine suite.

@@ -3,12 +3,10 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use kvstore_conformance::START;
+use kvstore_conformance::{START, data_dirs::config};
 use kvstore_embedded::open_embedded;
 use kvstore_storage::ManualClock;
 use tempfile::TempDir;
-
-use crate::fixtures::config;
 
 #[test]
 fn the_linked_rocksdb_is_the_one_of_cargo_lock() {

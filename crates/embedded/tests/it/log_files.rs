@@ -6,13 +6,14 @@ use std::{
     sync::Arc,
 };
 
-use kvstore_conformance::START;
+use kvstore_conformance::{
+    START,
+    data_dirs::{config, copy_dir},
+};
 use kvstore_embedded::open_embedded;
 use kvstore_storage::{ManualClock, OpenError, Store};
 use kvstore_types::{Consistency, Item, Key, Mutation, Projection, Revision, WriteBatch};
 use tempfile::TempDir;
-
-use crate::fixtures::{config, copy_dir};
 
 const WRITES: usize = 20;
 

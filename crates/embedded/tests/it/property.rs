@@ -6,7 +6,7 @@ mod history;
 
 use std::sync::Arc;
 
-use kvstore_conformance::START;
+use kvstore_conformance::{START, data_dirs::config};
 use kvstore_embedded::{EmbeddedConfig, open_embedded, open_memory};
 use kvstore_storage::{ManualClock, Store};
 use kvstore_types::{Consistency, KeyRange, Projection, RangeQuery, Timestamp};
@@ -17,7 +17,6 @@ use proptest::{
 use tempfile::TempDir;
 
 use self::history::{Op, Reader, op};
-use crate::fixtures::config;
 
 const HISTORIES: u32 = 64;
 const OPS: usize = 60;

@@ -2,13 +2,11 @@
 
 use std::sync::Arc;
 
-use kvstore_conformance::START;
+use kvstore_conformance::{START, data_dirs::config};
 use kvstore_embedded::{EmbeddedConfig, open_embedded};
 use kvstore_storage::{ManualClock, MemoryPlan};
 use kvstore_types::{IdempotencyKey, Item, Key, Mutation, Ttl, WriteBatch};
 use tempfile::TempDir;
-
-use crate::fixtures::config;
 
 /// A batch that feeds every column family: values that lie in their records and such that lie apart, times to live, a request's key.
 fn batch(number: usize) -> WriteBatch {

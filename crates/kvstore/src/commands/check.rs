@@ -91,7 +91,7 @@ impl Check {
                 }
                 error => Fatal::from(error),
             };
-            Ok(check_embedded(&dir, kvstore_embedded::check_log, &mut observer).map_err(refusal)?)
+            Ok(check_embedded(&dir, kvstore_cluster::check_log, &mut observer).map_err(refusal)?)
         };
         observer.progress.end(observer.reached);
         if let Some(error) = observer.failed {

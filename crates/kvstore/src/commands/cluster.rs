@@ -229,13 +229,13 @@ fn init(given: Given) -> anyhow::Result<Exit> {
         }
         None => format!("{}://{}", settings.scheme(), reachable(settings.listen)),
     };
-    kvstore_embedded::begin_cluster(&config, &url).map_err(Fatal::from)?;
+    kvstore_cluster::begin_cluster(&config, &url).map_err(Fatal::from)?;
     said(&format!("{}: it is the first node of a cluster, at {url}; start it with REPLICA_NODES", settings.data_dir.display()))
 }
 
 fn recover(given: Given) -> anyhow::Result<Exit> {
     let (settings, config, url) = offline(given)?;
-    kvstore_embedded::recover_cluster(&config, url.as_deref()).map_err(Fatal::from)?;
+    kvstore_cluster::recover_cluster(&config, url.as_deref()).map_err(Fatal::from)?;
     let dir = settings.data_dir.display();
     said(&format!("{dir}: it is the only node of a new cluster; start it with REPLICA_NODES, and the others with empty data directories"))
 }

@@ -10,8 +10,8 @@ use std::{
 
 use anyhow::Context;
 use kvstore_api::{ApiOptions, App, ConnectionLimit, ServeOptions, TakeLink};
-use kvstore_archive::Archiver;
-use kvstore_embedded::{ChangesKept, EmbeddedConfig, Membership, open_cluster_with_timeout, open_embedded};
+use kvstore_cluster::{Membership, open_cluster_with_timeout};
+use kvstore_embedded::{ChangesKept, EmbeddedConfig, open_embedded};
 use kvstore_service::{Limits, Service};
 use kvstore_storage::{Budget, MemoryPlan, Store, StoreError, SystemClock};
 use kvstore_types::{Consistency, limits::ARCHIVE_HOLD_BYTES_MAX};
@@ -246,7 +246,7 @@ async fn end(backing_up: &mut Option<JoinHandle<()>>) {
 }
 
 /// Gives the archiver time to upload the rest of the log. Returns `false` if writes remain unarchived.
-async fn finish(archiver: &mut Option<Archiver>, within: Duration) -> bool {
+async fn finish(archiver: &mut Option<kvstore_archive::Archiver>, within: Duration) -> bool {
     let Some(archiver) = archiver.take() else { return true };
     archiver.stop(within).await
 }

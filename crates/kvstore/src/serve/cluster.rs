@@ -4,7 +4,7 @@ use std::{collections::HashMap, io, sync::Arc};
 
 use kvstore_api::TakeLink;
 use kvstore_client::{Client, ClientOptions, Upgraded};
-use kvstore_embedded::{Accept, BoxStream, Connect, Membership};
+use kvstore_cluster::{Accept, BoxStream, Connect, Membership};
 use kvstore_storage::{Store, StoreState};
 use parking_lot::Mutex;
 

@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use kvstore_api::TlsConfig;
-use kvstore_embedded::ListenerProblem;
+use kvstore_cluster::ListenerProblem;
 use tokio::{
     task::JoinSet,
     time::{Instant, interval},

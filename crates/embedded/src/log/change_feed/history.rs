@@ -7,7 +7,7 @@ use kvstore_types::FeedCursor;
 use crate::log::wal::{LogOffset, LogReader, Record, Records};
 
 /// A log that can be read at any place, beside whoever appends to it.
-pub(crate) trait History: Send + Sync {
+pub trait History: Send + Sync {
     /// Begins to read.
     fn records(&self) -> Box<dyn HistoryReader + '_>;
 
@@ -21,7 +21,7 @@ pub(crate) trait History: Send + Sync {
 }
 
 /// Reads records, mostly one after the other.
-pub(crate) trait HistoryReader {
+pub trait HistoryReader {
     /// The record after a place, and the place after it. It has its values only if they are wanted by who sees the rest of it. `None` where there
     /// is no such record, or not any more.
     ///

@@ -27,7 +27,7 @@ pub(crate) struct Woken {
 
 /// Where there is something for a listener that was woken: it need not look through what is for others.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Found {
+pub struct Found {
     /// Each before a record with keys that it waits for.
     places: Vec<FeedCursor>,
     /// Up to here there is nothing else.

@@ -31,7 +31,7 @@ const FORGOTTEN: u8 = 1;
 
 impl CommitRecord {
     /// Appends the heads.
-    pub(crate) fn encode_heads(&self, out: &mut Vec<u8>) {
+    pub fn encode_heads(&self, out: &mut Vec<u8>) {
         out.push(FORMAT);
         out.put_varint(self.position.revision.0);
         out.put_time(self.position.stamp);
@@ -48,7 +48,7 @@ impl CommitRecord {
     }
 
     /// The values, in the order of their heads.
-    pub(crate) fn values(&self) -> impl Iterator<Item = &Bytes> + Clone {
+    pub fn values(&self) -> impl Iterator<Item = &Bytes> + Clone {
         self.keys.iter().filter_map(|change| if let After::Put(_, value) = &change.after { Some(&value.bytes) } else { None })
     }
 
@@ -64,7 +64,7 @@ impl CommitRecord {
     ///
     /// # Errors
     /// The bytes are not what this version writes.
-    pub(crate) fn decode(heads: &[u8], values: Bytes) -> Result<Self, DecodeError> {
+    pub fn decode(heads: &[u8], values: Bytes) -> Result<Self, DecodeError> {
         let mut decoded = Self::decode_heads(heads)?;
         add_values(&mut decoded.keys, values)?;
         Ok(decoded)

@@ -18,12 +18,12 @@ use crate::config::ChangesKept;
 
 /// A segment that is no longer appended to.
 #[derive(Clone)]
-pub(crate) struct ClosedSegment {
+pub struct ClosedSegment {
     path: PathBuf,
     /// Its last record.
-    pub(crate) last: u64,
-    pub(crate) bytes: u64,
-    pub(crate) closed: Instant,
+    pub last: u64,
+    pub bytes: u64,
+    pub closed: Instant,
 }
 
 /// The closed segments of a log, oldest first.

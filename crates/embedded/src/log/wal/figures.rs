@@ -7,7 +7,7 @@ use std::{
 
 /// Figures of a log.
 #[derive(Default)]
-pub(crate) struct LogFigures {
+pub struct LogFigures {
     bytes: AtomicU64,
     written_bytes: AtomicU64,
     synced: AtomicU64,
@@ -17,7 +17,7 @@ pub(crate) struct LogFigures {
 
 impl LogFigures {
     /// What its files take, about.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 

@@ -12,14 +12,14 @@ use super::{
 
 /// Where a record begins, or would.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct LogOffset {
+pub struct LogOffset {
     /// The number of its segment.
-    pub(crate) segment: u64,
-    pub(crate) offset: u64,
+    pub segment: u64,
+    pub offset: u64,
 }
 
 /// Reads the log of one database.
-pub(crate) struct LogReader {
+pub struct LogReader {
     dir: PathBuf,
     store: String,
     #[cfg(test)]
@@ -27,7 +27,7 @@ pub(crate) struct LogReader {
 }
 
 impl LogReader {
-    pub(crate) fn new(dir: &Path, store: &str) -> Self {
+    pub fn new(dir: &Path, store: &str) -> Self {
         Self {
             dir: dir.to_owned(),
             store: store.to_owned(),
@@ -37,7 +37,7 @@ impl LogReader {
     }
 
     /// Reads records that are in the log by now.
-    pub(crate) const fn records(&self) -> Records<'_> {
+    pub const fn records(&self) -> Records<'_> {
         Records { log: self, segment: None }
     }
 
@@ -72,7 +72,7 @@ impl LogReader {
 }
 
 /// Records, mostly one after the other: the file stays open between them.
-pub(crate) struct Records<'a> {
+pub struct Records<'a> {
     log: &'a LogReader,
     segment: Option<(Name, SegmentReader)>,
 }
@@ -80,11 +80,7 @@ pub(crate) struct Records<'a> {
 impl Records<'_> {
     /// The record at a place, and the place after it. Where a segment ends there, that is the first one of the next. It has its values only
     /// if they are wanted by who sees the rest of it. `None` where there is no such record, or not any more.
-    pub(crate) fn read(
-        &mut self,
-        place: LogOffset,
-        wants_values: &mut dyn FnMut(&Record) -> bool,
-    ) -> io::Result<Option<(Record, LogOffset)>> {
+    pub fn read(&mut self, place: LogOffset, wants_values: &mut dyn FnMut(&Record) -> bool) -> io::Result<Option<(Record, LogOffset)>> {
         if let Some(found) = self.read_at(Name::new(&self.log.dir, &self.log.store, place.segment), place.offset, wants_values)? {
             return Ok(Some(found));
         }

@@ -21,20 +21,20 @@ use crate::disk::small_files::{remove_if_there, write_atomically};
 
 pub(crate) const FILE: &str = "MARK";
 /// Made by the operator: the next start serves what is there, whatever is missing.
-pub(crate) const ACCEPT: &str = "ACCEPT_LOSS";
+pub const ACCEPT: &str = "ACCEPT_LOSS";
 const FORMAT: &str = "kvstore mark 2";
 const BYTES_MAX: usize = 512;
 
 /// Where the data of a database end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct AppliedPosition {
+pub struct AppliedPosition {
     /// The number of the last record. Unlike the position it moves with every one.
-    pub(crate) record: u64,
-    pub(crate) position: Position,
+    pub record: u64,
+    pub position: Position,
 }
 
 /// The mark of the database that is served.
-pub(crate) struct HighWaterMark {
+pub struct HighWaterMark {
     file: File,
     /// What stays: the store and its database.
     head: String,
@@ -43,7 +43,7 @@ pub(crate) struct HighWaterMark {
 
 impl HighWaterMark {
     /// Begins to mark a database that ends there.
-    pub(crate) fn begin(root: &Path, store: &str, database: &Path, end: AppliedPosition) -> io::Result<Self> {
+    pub fn begin(root: &Path, store: &str, database: &Path, end: AppliedPosition) -> io::Result<Self> {
         let (path, head) = (root.join(FILE), format!("{FORMAT}\nstore {store}\ndatabase {}\n", name_of(database)));
         // Once, and synced: later a power loss leaves an older mark, and never half of one.
         write_atomically(&path, std::str::from_utf8(text(&head, end, &mut [0; BYTES_MAX])?).map_err(io::Error::other)?)?;
@@ -51,7 +51,7 @@ impl HighWaterMark {
     }
 
     /// Notes a record that is on disk, before anybody is told of it.
-    pub(crate) fn note(&self, end: AppliedPosition) {
+    pub fn note(&self, end: AppliedPosition) {
         let written = text(&self.head, end, &mut [0; BYTES_MAX]).and_then(|text| self.file.write_all_at(text, 0));
         if let Err(error) = written
             && !self.failed.swap(true, Ordering::Relaxed)
@@ -84,14 +84,14 @@ fn name_of(database: &Path) -> String {
 
 /// What a mark says that was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Marked {
+pub struct Marked {
     root: PathBuf,
     end: AppliedPosition,
 }
 
 impl Marked {
     /// Reads the mark of a database; the reason where there is none that can be used.
-    pub(crate) fn read(root: &Path, store: &str, database: &Path) -> Result<Self, String> {
+    pub fn read(root: &Path, store: &str, database: &Path) -> Result<Self, String> {
         let file = root.join(FILE);
         let text = match fs::read(&file) {
             Ok(text) => String::from_utf8_lossy(&text).into_owned(),
@@ -123,7 +123,7 @@ impl Marked {
     }
 
     /// Where the missing writes ended, if any are missing.
-    pub(crate) fn lost_until(&self, found: AppliedPosition) -> Option<Position> {
+    pub fn lost_until(&self, found: AppliedPosition) -> Option<Position> {
         (found.record < self.end.record).then_some(self.end.position)
     }
 }

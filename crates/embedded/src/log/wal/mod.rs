@@ -41,15 +41,14 @@ use self::{
     record::{ALIGNMENT, HEADER_BYTES, Header},
     segment::{FIRST_RECORD, Name},
 };
-pub(crate) use self::{
+pub use self::{
     closed::ClosedSegment,
     figures::LogFigures,
-    log_reader::{LogOffset, LogReader, Records},
+    log_reader::{LogOffset, LogReader},
     reader::Record,
-    record::RecordId,
     recovery::Recovery,
-    segment::SEGMENT_BYTES,
 };
+pub(crate) use self::{log_reader::Records, record::RecordId, segment::SEGMENT_BYTES};
 use crate::{
     config::ChangesKept,
     disk::{file_system::overwrites_in_place, full_disk::is_full},
@@ -65,7 +64,7 @@ const SYNC_METRIC: &str = "kvstore_log_sync_seconds";
 
 /// A record was not appended, or may not have been.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AppendError {
+pub enum AppendError {
     /// There is no room. Nothing was appended: it can be tried again.
     #[error("the log can't grow: {0}")]
     NoRoom(io::Error),
@@ -75,7 +74,7 @@ pub(crate) enum AppendError {
 }
 
 /// The log of one database, open for appending. One thread at a time.
-pub(crate) struct WriteAheadLog {
+pub struct WriteAheadLog {
     store: String,
     last: RecordId,
     /// The run of this opening.
@@ -97,7 +96,7 @@ pub(crate) struct WriteAheadLog {
 
 impl WriteAheadLog {
     /// Goes on after what was recovered, in a new segment.
-    pub(crate) fn begin(dir: &Path, store: &str, recovered: &Recovery) -> io::Result<Self> {
+    pub fn begin(dir: &Path, store: &str, recovered: &Recovery) -> io::Result<Self> {
         create_private_dir(dir)?;
         segment::sync_parent(dir)?;
         let (last, _) = recovered.last();
@@ -124,7 +123,7 @@ impl WriteAheadLog {
     }
 
     /// The last record.
-    pub(crate) const fn last(&self) -> RecordId {
+    pub const fn last(&self) -> RecordId {
         self.last
     }
 
@@ -134,7 +133,7 @@ impl WriteAheadLog {
     }
 
     /// Appends a record and waits until it is on disk.
-    pub(crate) fn append<'a>(&mut self, heads: &[u8], values: impl Iterator<Item = &'a Bytes> + Clone) -> Result<RecordId, AppendError> {
+    pub fn append<'a>(&mut self, heads: &[u8], values: impl Iterator<Item = &'a Bytes> + Clone) -> Result<RecordId, AppendError> {
         let no_room = |error: io::Error| AppendError::NoRoom(error);
         let sum = |sum, value: &Bytes| crc32c::crc32c_append(sum, value);
         let header = Header {
@@ -171,12 +170,12 @@ impl WriteAheadLog {
     }
 
     /// Where the next record begins, unless it begins the next segment.
-    pub(crate) const fn end(&self) -> LogOffset {
+    pub const fn end(&self) -> LogOffset {
         LogOffset { segment: self.current.name.number, offset: self.at }
     }
 
     /// For reading beside this.
-    pub(crate) fn reader(&self) -> LogReader {
+    pub fn reader(&self) -> LogReader {
         LogReader::new(self.current.name.path.parent().unwrap_or(Path::new("")), &self.store)
     }
 
@@ -253,18 +252,18 @@ impl WriteAheadLog {
 
     /// Deletes segments with nothing but records up to this one, unless they are kept for those who follow the changes.
     /// These give way where the disk is missing room.
-    pub(crate) fn purge(&mut self, number: u64, kept: &ChangesKept, missing_bytes: u64) {
+    pub fn purge(&mut self, number: u64, kept: &ChangesKept, missing_bytes: u64) {
         self.ahead.delete(self.closed.purge(number, kept, missing_bytes));
         self.note_size();
     }
 
     /// Its closed segments, oldest first.
-    pub(crate) fn closed_segments(&self) -> Vec<ClosedSegment> {
+    pub fn closed_segments(&self) -> Vec<ClosedSegment> {
         self.closed.to_vec()
     }
 
     /// Its figures, which can be read while it is held.
-    pub(crate) fn figures(&self) -> Arc<LogFigures> {
+    pub fn figures(&self) -> Arc<LogFigures> {
         Arc::clone(&self.figures)
     }
 

@@ -17,13 +17,13 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// A record as it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Record {
-    pub(crate) id: RecordId,
-    pub(crate) predecessor_run: u64,
-    pub(crate) heads: Bytes,
+pub struct Record {
+    pub id: RecordId,
+    pub predecessor_run: u64,
+    pub heads: Bytes,
     /// Empty where they were left out.
-    pub(crate) values: Bytes,
-    pub(crate) values_len: u64,
+    pub values: Bytes,
+    pub values_len: u64,
 }
 
 /// Why there is no record at a place.

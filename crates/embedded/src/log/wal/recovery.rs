@@ -25,7 +25,7 @@ use super::{
 
 /// What the log holds beyond a state.
 #[derive(Debug)]
-pub(crate) struct Recovery {
+pub struct Recovery {
     /// The last record that the state has.
     applied: RecordId,
     /// The last whole record in its order; that of the state where the log has no later one.
@@ -52,14 +52,14 @@ struct Segment {
 
 /// The place from which on nothing was read.
 #[derive(Debug, Clone)]
-pub(crate) struct Damage {
+pub struct Damage {
     pub(crate) file: PathBuf,
     pub(crate) offset: u64,
     /// Up to the last byte that is not zero.
     pub(crate) bytes: u64,
     pub(crate) reason: String,
     /// Whether records follow, so that what is damaged was acknowledged.
-    pub(crate) is_followed: bool,
+    pub is_followed: bool,
     /// Segments after it.
     later: Vec<Name>,
 }
@@ -100,7 +100,7 @@ impl Recovery {
     }
 
     /// Reads all records that are there, for a log whose state does not name the record that it has.
-    pub(crate) fn read_all(dir: &Path, store: &str) -> io::Result<Self> {
+    pub fn read_all(dir: &Path, store: &str) -> io::Result<Self> {
         let mut headers = segment::list(dir, store)?.into_iter().filter_map(|name| first_header(&name).transpose());
         let before = |first: Header| RecordId { number: first.id.number.saturating_sub(1), run: first.predecessor_run };
         Self::read(dir, store, headers.next().transpose()?.map(before).unwrap_or_default())
@@ -166,12 +166,12 @@ impl Recovery {
     }
 
     /// The last record, and its heads if the state does not have it.
-    pub(crate) fn last(&self) -> (RecordId, Option<&Bytes>) {
+    pub fn last(&self) -> (RecordId, Option<&Bytes>) {
         (self.last, self.last_heads.as_ref())
     }
 
     /// From where on nothing could be read, if there is such a place.
-    pub(crate) const fn damage(&self) -> Option<&Damage> {
+    pub const fn damage(&self) -> Option<&Damage> {
         self.damage.as_ref()
     }
 
@@ -192,7 +192,7 @@ impl Recovery {
     }
 
     /// Makes the log end with its last whole record, on disk. What lies behind it is set aside; says where.
-    pub(crate) fn cut(&self, set_aside: &Path) -> io::Result<Option<PathBuf>> {
+    pub fn cut(&self, set_aside: &Path) -> io::Result<Option<PathBuf>> {
         let kept = self.damage.as_ref().map(|damage| keep(damage, set_aside)).transpose()?;
         for name in &self.unused {
             fs::remove_file(&name.path)?;

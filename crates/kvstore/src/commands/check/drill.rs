@@ -41,7 +41,7 @@ pub(super) async fn run(location: &Place, parent: Option<&Path>, mut observer: O
     }
     observer.progress.begin(Items::Records, Total::Items(0));
     observer.reached = Amount::default();
-    let checked = check_embedded(temporary.path(), kvstore_embedded::check_log, &mut observer);
+    let checked = check_embedded(temporary.path(), kvstore_cluster::check_log, &mut observer);
     observer.progress.end(observer.reached);
     if let Some(error) = observer.failed {
         return Err(error.into());

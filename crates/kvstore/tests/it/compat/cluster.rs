@@ -14,7 +14,8 @@ use std::{
     sync::Arc,
 };
 
-use kvstore_embedded::{Accept, BoxStream, Connect, EmbeddedConfig, Membership, open_cluster};
+use kvstore_cluster::{Accept, BoxStream, Connect, Membership, open_cluster};
+use kvstore_embedded::EmbeddedConfig;
 use kvstore_storage::{Clock, Store};
 use kvstore_testkit::pause;
 use kvstore_types::Consistency;

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run};
 
 /// What an operator's log can have lines of.
-const LOGGING: &[&str] = &["api", "archive", "embedded", "kvstore", "net", "postgres", "service", "storage", "transfer"];
+const LOGGING: &[&str] = &["api", "archive", "cluster", "embedded", "kvstore", "net", "postgres", "service", "storage", "transfer"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

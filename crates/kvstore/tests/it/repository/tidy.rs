@@ -19,6 +19,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kvstore-objects", &["kvstore-tls"]),
     ("kvstore-storage", &["kvstore-types"]),
     ("kvstore-embedded", &["kvstore-storage", "kvstore-types"]),
+    ("kvstore-cluster", &["kvstore-embedded", "kvstore-storage", "kvstore-types"]),
     ("kvstore-archive", &["kvstore-storage", "kvstore-types"]),
     ("kvstore-postgres", &["kvstore-storage", "kvstore-tls", "kvstore-types"]),
     ("kvstore-service", &["kvstore-storage", "kvstore-types"]),
@@ -32,6 +33,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kvstore-api",
             "kvstore-archive",
             "kvstore-client",
+            "kvstore-cluster",
             "kvstore-embedded",
             "kvstore-objects",
             "kvstore-postgres",
@@ -55,6 +57,7 @@ const TEST_ARROWS: &[(&str, &[&str])] = &[
     ("kvstore-net", &["kvstore-tls"]),
     ("kvstore-objects", &["kvstore-testkit"]),
     ("kvstore-embedded", &["kvstore-conformance", "kvstore-testkit"]),
+    ("kvstore-cluster", &["kvstore-conformance", "kvstore-testkit"]),
     ("kvstore-postgres", &["kvstore-conformance", "kvstore-embedded", "kvstore-testkit"]),
     ("kvstore-archive", &["kvstore-embedded", "kvstore-testkit"]),
     ("kvstore-service", &["kvstore-embedded"]),
@@ -68,7 +71,7 @@ const KNOW_HTTP: &[&str] = &["kvstore-api", "kvstore-client", "kvstore-objects",
 const KNOW_ROCKSDB: &[&str] = &["kvstore-embedded"];
 const READ_ENVIRONMENT: &[&str] = &["crates/kvstore/", "tools/"];
 /// The crates with backends, each with an `open.rs`.
-const DEPLOYMENTS: [&str; 2] = ["crates/embedded", "crates/postgres"];
+const DEPLOYMENTS: [&str; 3] = ["crates/embedded", "crates/cluster", "crates/postgres"];
 
 /// Files that may be longer than the limit, each with its reason.
 const LONG_FILES: &[(&str, &str)] = &[];
@@ -221,7 +224,7 @@ fn within_the_binary_only_the_settings_read_the_environment() {
 
 #[test]
 fn only_backends_make_values_without_a_check() {
-    let backends = ["crates/types/", "crates/storage/", "crates/embedded/", "crates/postgres/", "tools/conformance/"];
+    let backends = ["crates/types/", "crates/storage/", "crates/embedded/", "crates/cluster/", "crates/postgres/", "tools/conformance/"];
     let mut faults = Vec::new();
     for (path, source) in sources("src").into_iter().filter(|(path, _)| !backends.iter().any(|folder| path.starts_with(folder))) {
         faults.extend(code_lines(&source, "Value::from_stored").map(|(at, line)| format!("{path}:{at}: {line}")));
@@ -239,6 +242,10 @@ fn only_open_names_a_backend() {
             .any(|own| path.starts_with(own));
         // Tools have modules of such names; unit tests may name what they want.
         if backend || path.starts_with("tools/bench/") || path.ends_with("/tests.rs") || path.contains("/tests/") {
+            continue;
+        }
+        // This module only re-exports the engine for the cluster's `open.rs`.
+        if path == "crates/embedded/src/replication.rs" {
             continue;
         }
         for part in ["RocksEngine", "RocksTables", "MemoryEngine", "PostgresStore", "rocksdb::", "memory::"] {

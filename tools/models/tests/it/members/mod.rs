@@ -1,6 +1,6 @@
 //! A model of how nodes find each other, make a cluster and change its members, checked through all its interleavings within its bounds: three or four
 //! places for nodes, and disks that are lost at any moment. It follows `formation.rs`, `membership.rs` and `begin.rs` in
-//! `crates/embedded/src/cluster`; a change there is a change here.
+//! `crates/cluster/src`; a change there is a change here.
 //!
 //! Raft itself is taken for granted: an election, a write and a change of members are one step each, of a majority. What it rests on is not: votes and
 //! logs lie on disks.

@@ -1,0 +1,104 @@
+//! `ClusterClock`: the time by which entries expire. Each node counts it with its monotonic clock and corrects it after every poll.
+//!
+//! It changes only if the system clocks of a majority of the voters are all later or all earlier, so it follows their median and one wrong
+//! clock has no effect. It steps forward if a majority agrees on the time. Otherwise it changes its speed by half, and it never runs backwards.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kvstore_storage::Clock;
+use kvstore_types::Timestamp;
+use parking_lot::Mutex;
+
+/// Clocks that differ by at most this many microseconds agree.
+const TOLERANCE: i64 = 5_000_000;
+
+pub(crate) struct ClusterClock {
+    /// The machine's clock, whose monotonic count carries the corrections.
+    pub(crate) machine: Arc<dyn Clock>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` until the first correction. Before it, the count is only this machine's time.
+    corrected_at: Option<Instant>,
+    /// The latest time that was reported or stored.
+    latest: Timestamp,
+    problem: Option<String>,
+}
+
+/// The clock readings that are available to a node, in microseconds since the epoch.
+pub(crate) struct Readings {
+    /// The earliest and the latest possible value of the system clock of each voter that responds.
+    pub(crate) voters: Vec<(i64, i64)>,
+    pub(crate) majority: usize,
+    /// The cluster clock of the leader, if another node leads.
+    pub(crate) leader: Option<i64>,
+    /// The timestamp of the last applied entry.
+    pub(crate) stamp: i64,
+}
+
+pub(crate) fn micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
+}
+
+impl ClusterClock {
+    pub(crate) fn new(machine: Arc<dyn Clock>) -> Self {
+        Self { machine, state: Mutex::default() }
+    }
+
+    /// The cluster's time, or `None` until this node has heard from a leader or a majority.
+    pub(crate) fn now(&self) -> Option<Timestamp> {
+        let mut state = self.state.lock();
+        state.corrected_at?;
+        state.latest = state.latest.max(self.machine.now());
+        Some(state.latest)
+    }
+
+    /// Describes the error of this machine's system clock, if it has one.
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.state.lock().problem.clone()
+    }
+
+    pub(crate) fn correct(&self, readings: &Readings, at: Instant) {
+        let mut state = self.state.lock();
+        let (wall, now) = (self.machine.wall().as_micros(), self.machine.now().as_micros());
+        let Some(time) = readings.corrected(now, state.corrected_at.map(|last| at.saturating_duration_since(last))) else { return };
+        self.machine.correct(time - now);
+        state.corrected_at = Some(at);
+        metrics::gauge!("kvstore_clock_ahead_seconds").set((time - wall) as f64 / 1e6);
+        // A clock that agrees with a majority is not at fault, even while the cluster clock is still converging.
+        let agreeing = readings.voters.iter().filter(|(other, _)| (other - wall).abs() <= TOLERANCE).count();
+        let problem = ((wall - time).abs() > TOLERANCE && agreeing < readings.majority).then(|| {
+            let seconds = (wall - time).abs() / 1_000_000;
+            format!("the clock of this machine differs by {seconds} seconds from the cluster's time; check its time synchronization")
+        });
+        if problem.is_some() && state.problem.is_none() {
+            tracing::error!(ahead_seconds = (wall - time) / 1_000_000, "the clock of this machine differs from the cluster's time");
+        }
+        state.problem = problem;
+    }
+}
+
+impl Readings {
+    /// The new value of a cluster clock that shows `now` and was last corrected `elapsed` ago.
+    fn corrected(&self, now: i64, elapsed: Option<Duration>) -> Option<i64> {
+        let (mut earliest, mut latest): (Vec<_>, Vec<_>) = self.voters.iter().copied().unzip();
+        earliest.sort_unstable();
+        latest.sort_unstable();
+        // A majority of the clocks shows at least `lower`, and a majority shows at most `upper`. If all voters respond, both are the median.
+        let (lower, upper) = (earliest.iter().nth_back(self.majority - 1).copied(), latest.get(self.majority - 1).copied());
+        let Some(elapsed) = elapsed else { return Some(lower.max(self.leader)?.max(self.stamp)) };
+        let span = |clocks: &[i64]| Some(clocks.last()? - clocks.first()?);
+        let agree = earliest.windows(self.majority).any(|clocks| span(clocks) <= Some(TOLERANCE));
+        let slew = micros(elapsed.min(Duration::from_secs(1))) / 2;
+        let ahead = lower.map(|lower| if agree { lower } else { lower.min(now + slew) }).max(self.leader).max(Some(self.stamp));
+        ahead.filter(|ahead| *ahead > now).or(upper.map(|upper| upper.clamp(now - slew, now))).or(Some(now))
+    }
+}

@@ -1,0 +1,93 @@
+//! A node's background loops: polls and what follows from them, links, upkeep of its disk, and the cluster's metrics. Each is a task of its own,
+//! so that a stalled disk or a silent peer holds up no other.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use kvstore_embedded::replication::Replica;
+use kvstore_storage::{ClusterStatus, MemberRole};
+use metrics::gauge;
+use tokio::time::{sleep, timeout};
+
+use crate::{member::Member, raft::timing::POLL_INTERVAL};
+
+const UPKEEP_EVERY: Duration = Duration::from_secs(1);
+
+impl<E: Replica> Member<E> {
+    /// Runs a background task until the node stops.
+    pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
+        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task(Arc::clone(self))));
+    }
+
+    pub(crate) async fn watch_members(self: Arc<Self>) {
+        // Raft has published its membership once it answers.
+        let _ = self.raft.is_initialized().await;
+        let mut labelled = BTreeSet::new();
+        loop {
+            if let Some(index) = self.state.misplaced() {
+                self.exclusion.raise_alarm(&format!("entry {index} of the log was decided on another state than it has"));
+            }
+            self.poll_round().await;
+            gauge!("kvstore_cluster_diverged").set(u8::from(self.exclusion.has_diverged()));
+            publish(&self.cluster_status(), self.log.raft_log.sync_delay(), &mut labelled);
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(crate) async fn upkeep(self: Arc<Self>) {
+        loop {
+            let member = Arc::clone(&self);
+            let looked = tokio::task::spawn_blocking(move || {
+                kvstore_storage::metrics::publish(member.engine.stats());
+                member.log_ends.save();
+                member.engine.look_after_disk()
+            });
+            match looked.await {
+                Ok(Err(error)) if self.engine.is_stuck() => self.state.fail(error.to_string()),
+                Ok(Err(error)) => tracing::warn!(%error, "the disk of this node takes no writes"),
+                _ => {}
+            }
+            self.bound_log().await;
+            self.finish_change().await;
+            if let (Ok(Err(fatal)), false) = (timeout(UPKEEP_EVERY, self.raft.is_initialized()).await, self.stopping.is_cancelled()) {
+                self.state.fail(fatal.to_string());
+            }
+            sleep(UPKEEP_EVERY).await;
+        }
+    }
+}
+
+pub(crate) fn describe_metrics() {
+    metrics::describe_gauge!("kvstore_cluster_has_leader", "1 where this node reaches a leader and a majority.");
+    metrics::describe_gauge!("kvstore_cluster_is_leader", "1 where this node is that leader.");
+    metrics::describe_gauge!("kvstore_cluster_term", "The Raft term; it grows with each election.");
+    metrics::describe_counter!("kvstore_cluster_leader_changes_total", "Leaderships that this node has seen begin.");
+    metrics::describe_gauge!("kvstore_cluster_voters", "Members with a vote.");
+    metrics::describe_gauge!("kvstore_cluster_nodes_to_spare", "How many more nodes may fail before writes stop.");
+    metrics::describe_gauge!("kvstore_cluster_lag_entries", "Entries of the log that a member is behind.");
+    metrics::describe_gauge!("kvstore_cluster_node_reachable", "1 where a member answers this node.");
+    metrics::describe_gauge!("kvstore_cluster_sync_delay_seconds", "How long an append to this node's log waits for the disk.");
+    metrics::describe_counter!("kvstore_cluster_misplaced_total", "Log entries that did not match this node's state.");
+    metrics::describe_gauge!("kvstore_cluster_diverged", "1 if this node has diverged from its cluster and waits for an operator.");
+    metrics::counter!("kvstore_cluster_leader_changes_total").increment(0);
+    metrics::counter!("kvstore_cluster_misplaced_total").increment(0);
+}
+
+/// `labelled` has the URLs of the last call. A series can't be removed, so those of a former member become NaN, which fires no alert.
+fn publish(cluster: &ClusterStatus, sync_delay: Duration, labelled: &mut BTreeSet<String>) {
+    let (leader, own) = (cluster.leader().map(|leader| leader.id), cluster.nodes.first().map(|own| own.id));
+    gauge!("kvstore_cluster_has_leader").set(u8::from(leader.is_some()));
+    gauge!("kvstore_cluster_is_leader").set(u8::from(leader.is_some() && leader == own));
+    gauge!("kvstore_cluster_term").set(cluster.term as f64);
+    gauge!("kvstore_cluster_voters").set(cluster.nodes.iter().filter(|node| node.role != MemberRole::Learner).count() as f64);
+    gauge!("kvstore_cluster_nodes_to_spare").set(cluster.nodes_to_spare() as f64);
+    gauge!("kvstore_cluster_sync_delay_seconds").set(sync_delay);
+    let set = |url: &str, lag: f64, reachable: f64| {
+        gauge!("kvstore_cluster_lag_entries", "node" => url.to_owned()).set(lag);
+        gauge!("kvstore_cluster_node_reachable", "node" => url.to_owned()).set(reachable);
+    };
+    let before = std::mem::replace(labelled, cluster.nodes.iter().map(|node| node.url.clone()).collect());
+    before.difference(labelled).for_each(|url| set(url, f64::NAN, f64::NAN));
+    for node in &cluster.nodes {
+        set(&node.url, node.lag.map_or(f64::NAN, |lag| lag as f64), u8::from(node.is_reachable()).into());
+    }
+}

@@ -1,0 +1,120 @@
+//! Failure detection: each node polls the other members and keeps its connections to them open. `contacts.rs` stores the responses.
+
+use std::{sync::Arc, time::Instant};
+
+use futures_util::future::join_all;
+use kvstore_embedded::replication::Replica;
+use kvstore_storage::{Shortage, StoreState};
+use kvstore_types::Timestamp;
+use tokio::time::{sleep, timeout};
+
+use super::{contacts::Contact, introduction::Eligibility};
+use crate::{
+    clock::{Readings, micros},
+    member::Member,
+    membership::exclusion::Cause,
+    raft::timing::{POLL_INTERVAL, POLL_TIMEOUT},
+};
+
+impl<E: Replica> Member<E> {
+    /// The id and URL of each other member.
+    fn others(&self) -> Vec<(u64, String)> {
+        self.membership().nodes().filter(|(id, _)| **id != self.id).map(|(id, node)| (*id, node.addr.clone())).collect()
+    }
+
+    /// Polls all other members now, and returns the responses that arrive in time.
+    pub(crate) async fn poll_all(&self) -> Vec<Arc<Contact>> {
+        let responses = join_all(self.others().into_iter().map(async |(id, url)| {
+            let sent = Instant::now();
+            let node = timeout(POLL_TIMEOUT, self.peers.poll(id, &url)).await.ok()?.ok()?;
+            // An old copy of a member's directory has the member's id. Its alarm must not appear under the URL of the real member.
+            if node.eligibility == Eligibility::Excluded && self.peers.node_at(&url) != Some(id) {
+                return None;
+            }
+            let contact = Arc::new(Contact { at: Instant::now(), round_trip: sent.elapsed(), node });
+            self.contacts.note(&contact);
+            Some(contact)
+        }));
+        responses.await.into_iter().flatten().collect()
+    }
+
+    /// Runs one round of polls, and updates everything that is derived from the responses.
+    pub(crate) async fn poll_round(&self) {
+        let (contacts, cluster) = (self.poll_all().await, self.cluster());
+        let members = contacts.iter().map(|contact| &contact.node).filter(|node| node.cluster == cluster || cluster == 0);
+        self.note_log_ends(members.clone());
+        // Before an election, a node also adopts what the others know, so that its vote requests reveal a rolled-back voter.
+        let reports = members.clone().filter(|node| node.eligibility < Eligibility::Excluded).flat_map(|node| &node.peers);
+        reports.filter(|peer| peer.id != self.id && !self.is_ready()).for_each(|peer| self.log_ends.raise(peer.id, peer.durable));
+        let applied = members.filter(|node| node.eligibility < Eligibility::Excluded).map(|node| node.applied);
+        self.contacts.end_round(contacts.clone(), applied.fold(self.engine.applied().number, u64::max));
+        self.correct_clock();
+        *self.quorum_shortage.lock() = self.shortage_among(&contacts);
+        self.exclusion.set(self.membership_problem(&contacts).await);
+    }
+
+    /// Corrects the cluster clock with the last round of polls.
+    pub(crate) fn correct_clock(&self) {
+        let (contacts, voters) = (self.contacts.last_round(), self.voters());
+        let current = |time: Timestamp, contact: &Contact| time.as_micros() + micros(contact.at.elapsed());
+        let others = contacts.iter().filter(|contact| voters.contains(&contact.node.id));
+        let others = others.map(|contact| (current(contact.node.wall, contact), micros(contact.round_trip)));
+        let own = voters.contains(&self.id).then(|| (self.clock.machine.wall().as_micros(), 0));
+        let members = contacts.iter().filter(|contact| contact.node.cluster == self.cluster());
+        let readings = Readings {
+            voters: others.chain(own).map(|(wall, uncertainty)| (wall, wall + uncertainty)).collect(),
+            majority: voters.len() / 2 + 1,
+            leader: members.filter_map(|contact| Some(current(contact.node.time?, contact))).max(),
+            stamp: self.engine.position().stamp.as_micros(),
+        };
+        self.clock.correct(&readings, Instant::now());
+    }
+
+    /// Reports a shortage if every responding majority includes a node that is low on disk space. Further puts would fill that disk, and
+    /// then not even deletes could commit.
+    fn shortage_among(&self, contacts: &[Arc<Contact>]) -> Option<Shortage> {
+        let voters = self.voters();
+        let responding = contacts.iter().map(|contact| &contact.node).filter(|node| voters.contains(&node.id));
+        let low = responding.clone().filter(|node| node.state == StoreState::DiskFull).count();
+        let with_space =
+            1 + responding.filter(|node| node.state != StoreState::DiskFull && node.eligibility < Eligibility::Excluded).count();
+        let count = voters.len();
+        (low > 0 && with_space <= count / 2).then(|| {
+            Shortage::Refused(format!("{low} of the cluster's {count} nodes are below their free-space floor; deletes are still taken"))
+        })
+    }
+
+    /// Detects that the cluster continues without this node, because it was removed or because the others started a new cluster.
+    async fn membership_problem(&self, contacts: &[Arc<Contact>]) -> Option<Cause> {
+        let (others, cluster, mut without_this_node) = (self.others(), self.cluster(), 0);
+        for (id, url) in &others {
+            let node = match contacts.iter().find(|contact| contact.node.id == *id) {
+                Some(contact) => contact.node.clone(),
+                None if self.peers.node_at(url).is_none_or(|found| found == *id) => continue,
+                None => match timeout(POLL_TIMEOUT, self.peers.identify(url)).await {
+                    Ok(Ok(node)) => node,
+                    _ => continue,
+                },
+            };
+            if cluster != 0 && node.cluster != 0 && node.cluster != cluster {
+                return Some(Cause::AnotherCluster(url.clone()));
+            }
+            without_this_node += usize::from(!node.members.is_empty() && !node.members.contains(&self.id));
+        }
+        (without_this_node > others.len() / 2).then_some(Cause::Removed)
+    }
+
+    /// Checks that each member can be dialled, and opens links to those that can't dial this node.
+    pub(crate) async fn keep_links(self: Arc<Self>) {
+        loop {
+            join_all(self.others().into_iter().map(async |(id, url)| {
+                self.peers.locate(id, &url, &self.nodes).await;
+                if self.contacts.last(id).is_some_and(|last| last.node.peer(self.id).is_some_and(|own| own.dial_error.is_some())) {
+                    self.peers.offer_links(id, &url).await;
+                }
+            }))
+            .await;
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Checks of what Raft assumes but cannot enforce: that no disk is restored to an earlier state. A node that fails one raises the alarm in
+//! `exclusion.rs`. The cluster never chooses between two histories, because either one may hold acknowledged writes.
+//!
+//! - *Rollback.* Vote and append requests carry the last entry that the recipient is known to have synced (`log_ends.rs`).
+//! - *Fork.* An undetected rolled-back node can help to elect a leader that lacks committed entries. Before a node accepts anything
+//!   from a new leader, it therefore asks whether that leader has its last committed entry.
+
+use bytes::Bytes;
+use kvstore_embedded::replication::{Replica, mutant};
+use kvstore_storage::Position;
+use kvstore_types::{
+    DecodeError,
+    encoding::{Reader as _, Writer as _},
+};
+use openraft::{
+    EntryPayload,
+    async_runtime::WatchReceiver as _,
+    raft::{AppendEntriesRequest, VoteRequest},
+};
+
+use crate::{
+    health::introduction::Introduction,
+    member::Member,
+    raft::{
+        codec::{encoded, put_log_id, put_position, take_log_id, take_position},
+        raft_types::{LogId, Types, Vote, entry_id},
+        term_starts,
+    },
+    transport::{messages::HOLDS_ENTRY, peers::Purpose},
+};
+
+/// How many entries without a write, as elections make them, the search for the last write goes back.
+const LOOK_BACK_MAX: usize = 64;
+
+impl<E: Replica> Member<E> {
+    /// Raises the alarm if this node's log ends before an entry that it once had on disk.
+    pub(crate) fn check_log_end(&self, known: Option<LogId>) -> Result<(), String> {
+        // Raft may truncate the log just before it installs a snapshot.
+        let Some(_guard) = self.intake.between_snapshots() else { return Ok(()) };
+        let end = self.log.raft_log.last().max(entry_id(self.engine.applied()));
+        let Some(known) = known.filter(|known| end < Some(*known) && !mutant::is("takes-back-a-reverted-log")) else { return Ok(()) };
+        let (has, had) = (end.map_or(0, |end| end.index + 1), known.index + 1);
+        Err(self.exclusion.raise_alarm(&format!("its log went back to {has} entries after it had acknowledged {had}")))
+    }
+
+    /// Rejects a candidate that lacks entries which it once had, or which are committed here, whatever its last term is.
+    pub(crate) fn check_candidate(&self, request: &VoteRequest<Types>) -> Result<(), String> {
+        let (end, committed) = (request.last_log_id, self.committed());
+        let lacks_committed = end > committed && end.map(|id| id.index) < committed.map(|id| id.index);
+        let is_rolled_back = lacks_committed || end < self.log_ends.of(request.vote.leader_id.voted_for);
+        if is_rolled_back && !mutant::is("takes-back-a-reverted-log") {
+            Err("the candidate lacks committed entries".into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Refuses entries that would replace committed ones. Terms never fall along a log, so a correct leader sends none.
+    pub(crate) fn check_entries(&self, request: &AppendEntriesRequest<Types>) -> Result<(), String> {
+        let Some(committed) = self.committed() else { return Ok(()) };
+        let mut ids = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
+        let conflicts = ids.any(|id| id.index <= committed.index && id.leader_id > committed.leader_id);
+        if conflicts { Err("the entries conflict with committed ones".into()) } else { Ok(()) }
+    }
+
+    /// Raises the alarm if a leader lacks this node's last committed entry. Each leader is asked once.
+    pub(crate) async fn check_leader(&self, leader: Vote) -> Result<(), String> {
+        if *self.checked_leader.lock() == Some(leader) {
+            return Ok(());
+        }
+        if let Some(entry) = self.committed() {
+            let body = encoded(|out| {
+                put_log_id(out, Some(&entry));
+                out.put_varint(self.log.raft_log.term());
+            });
+            // A leader that joined while this node was down has no URL here yet, so the call uses the leader's own connection.
+            let id = leader.leader_id.voted_for;
+            let url = self.membership().get_node(&id).map(|node| node.addr.clone()).unwrap_or_default();
+            let reply = self.peers.call(id, &url, Purpose::Control, HOLDS_ENTRY, body).await.map_err(|error| error.to_string())?;
+            // The two histories may use the same terms, so their last writes are compared too.
+            let differs = |mut rest: &[u8]| take_position(&mut rest).ok().zip(self.last_write(entry)).is_some_and(|(its, own)| its != own);
+            if reply.split_first().is_some_and(|(holds, rest)| *holds == 0 || differs(rest)) {
+                let revision = self.engine.position().revision;
+                return Err(self
+                    .exclusion
+                    .raise_alarm(&format!("the leader lacks acknowledged writes that it has, up to revision {revision}")));
+            }
+        }
+        *self.checked_leader.lock() = Some(leader);
+        Ok(())
+    }
+
+    /// The leader's side of [`Self::check_leader`]. The reply is empty if a later leader may have committed the entry.
+    pub(crate) async fn holds_entry(&self, mut body: &[u8]) -> Result<Bytes, DecodeError> {
+        let entry = take_log_id(&mut body)?.ok_or(DecodeError::OutOfRange)?;
+        // Nodes of message version 2 send no term.
+        let asker_term = body.take_varint().unwrap_or(u64::MAX);
+        let vote = self.log.raft_log.watch_vote().borrow().filter(|vote| vote.committed && vote.leader_id.voted_for == self.id);
+        let is_current = vote.is_some_and(|vote| vote.leader_id.term >= asker_term) || self.confirm_lead().await.is_some();
+        let (true, Ok(ids)) = (is_current, self.raft.with_raft_state(|state| state.log_ids.clone()).await) else { return Ok(Bytes::new()) };
+        let holds = match ids.purged() {
+            // A purged entry whose term is forgotten counts as held.
+            Some(purged) if purged.index > entry.index => {
+                let term = tokio::task::block_in_place(|| term_starts::term_of(&*self.engine, entry.index));
+                term.map_or(purged.leader_id >= entry.leader_id, |term| term == entry.leader_id.term)
+            }
+            _ => ids.get(entry.index) == Some(entry),
+        };
+        Ok(encoded(|out| {
+            out.push(holds.into());
+            self.last_write(entry).into_iter().for_each(|position| put_position(out, position));
+        }))
+    }
+
+    /// The last committed entry that this node has on disk. `None` while the two are of different terms, and may be of different logs.
+    pub(crate) fn durable(&self) -> Option<LogId> {
+        let committed = self.raft.metrics().borrow_watched().local_committed?;
+        let flushed = self.raft.watch_log_progress().get()?.last_log_id?;
+        (flushed.leader_id == committed.leader_id).then(|| flushed.min(committed))
+    }
+
+    /// Records the log ends that members report, and this node's own.
+    pub(crate) fn note_log_ends<'a>(&self, members: impl Iterator<Item = &'a Introduction>) {
+        members.map(|node| (node.id, node.durable)).chain([(self.id, self.durable())]).for_each(|(id, end)| self.log_ends.raise(id, end));
+    }
+
+    /// The last entry of this node that it knows to be committed.
+    fn committed(&self) -> Option<LogId> {
+        entry_id(self.engine.applied()).max(self.log_ends.of(self.id)).filter(|_| !mutant::is("takes-back-a-reverted-log"))
+    }
+
+    /// The revision and the time of the last write up to an entry, if the log has both. The installation of a snapshot may have replaced the entry.
+    fn last_write(&self, up_to: LogId) -> Option<Position> {
+        let read = |index| tokio::task::block_in_place(|| self.log.raft_log.read_piece(index..index + 1)).ok()?.pop();
+        let last = read(up_to.index).filter(|last| last.log_id == up_to)?;
+        let earlier = (0..up_to.index).rev().take(LOOK_BACK_MAX).map_while(read);
+        std::iter::once(last).chain(earlier).find_map(|entry| match entry.payload {
+            EntryPayload::Normal(proposal) => Some(proposal.record.position),
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        })
+    }
+}

@@ -1,0 +1,99 @@
+//! `Exclusion`: why a node does not take part in its cluster. A divergence is stored in the file `EXCLUDED` (the node's id, then the reason),
+//! because only an operator may clear that alarm, and the nodes that have the evidence may be down after a restart.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use kvstore_embedded::replication::write_atomically;
+use kvstore_storage::Reason;
+use tokio::sync::watch;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Cause {
+    #[error(
+        "this node was removed from its cluster; to have it back, start it with an empty data directory, and run `kvstore cluster add` at another one"
+    )]
+    Removed,
+    #[error(
+        "the node at {0} is a part of another cluster, begun by `kvstore cluster init` or `recover`: stop the nodes of the one that is not to go on"
+    )]
+    AnotherCluster(String),
+    #[error("{0}")]
+    Diverged(String),
+}
+
+pub(crate) struct Exclusion {
+    cause: watch::Sender<Option<Cause>>,
+    file: PathBuf,
+    id: u64,
+}
+
+impl Exclusion {
+    /// Reads the alarm of the node with this id. `cluster recover` clears the alarm by changing the id.
+    pub(crate) fn open(root: &Path, id: u64) -> Self {
+        let exclusion = Self { cause: watch::Sender::default(), file: root.join("EXCLUDED"), id };
+        let text = fs::read_to_string(&exclusion.file).unwrap_or_default();
+        exclusion.set(text.strip_prefix(&format!("{id:016x}\n")).map(|reason| Cause::Diverged(reason.trim_end().to_owned())));
+        exclusion
+    }
+
+    pub(crate) fn reason(&self) -> Option<String> {
+        self.cause.borrow().as_ref().map(Cause::to_string)
+    }
+
+    /// The refusal for clients, where the node must not serve.
+    pub(crate) fn refusal(&self) -> Option<Reason> {
+        match *self.cause.borrow() {
+            Some(Cause::Removed) => Some(Reason::NodeRemoved),
+            Some(Cause::Diverged(_)) => Some(Reason::NodeDiverged),
+            Some(Cause::AnotherCluster(_)) | None => None,
+        }
+    }
+
+    /// Waits until the node must not serve.
+    pub(crate) async fn refused(&self) -> Reason {
+        let mut cause = self.cause.subscribe();
+        loop {
+            if let Some(reason) = self.refusal() {
+                return reason;
+            }
+            // The sender is a field of `self`, so the channel stays open.
+            let _ = cause.changed().await;
+        }
+    }
+
+    /// Whether the node must neither vote nor acknowledge entries.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.refusal() == Some(Reason::NodeDiverged)
+    }
+
+    /// Raises the divergence alarm, and returns its text.
+    pub(crate) fn raise_alarm(&self, finding: &str) -> String {
+        let id = self.id;
+        let reason = format!(
+            "this node has diverged from its cluster: {finding}. It keeps its data, but neither serves nor votes. To continue with the data of \
+             the other nodes, start it with an empty data directory and run `kvstore cluster replace {id:016x} URL`. To continue with the data of \
+             a single node, run `kvstore cluster recover` there"
+        );
+        if self.set(Some(Cause::Diverged(reason.clone())))
+            && let Err(error) = tokio::task::block_in_place(|| write_atomically(&self.file, &format!("{id:016x}\n{reason}\n")))
+        {
+            tracing::error!(%error, "the divergence alarm could not be stored, so a restart clears it until the divergence is detected again");
+        }
+        reason
+    }
+
+    /// Replaces the cause unless the node has diverged, and returns whether it changed.
+    pub(crate) fn set(&self, cause: Option<Cause>) -> bool {
+        self.cause.send_if_modified(|known| {
+            let is_new = *known != cause && !matches!(known, Some(Cause::Diverged(_)));
+            if is_new {
+                cause.iter().for_each(|reason| tracing::error!(%reason, "this node is not in one cluster with the others"));
+                *known = cause;
+            }
+            is_new
+        })
+    }
+}

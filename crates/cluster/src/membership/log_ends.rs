@@ -1,0 +1,53 @@
+//! `LogEnds`: for each member, this one included, the last committed entry that it is known to have had on disk. A log never goes back behind
+//! that, unless its disk was put back from an older image.
+//!
+//! The file `LOG_ENDS` keeps them over a restart, a line each: id, term, index. They are lower bounds, so it is not synced, and may be missing.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use parking_lot::Mutex;
+
+use crate::raft::raft_types::{LogId, log_id};
+
+pub(crate) struct LogEnds {
+    ends: Mutex<BTreeMap<u64, LogId>>,
+    /// The text of the file. Held while it is written.
+    saved: Mutex<String>,
+    file: PathBuf,
+}
+
+impl LogEnds {
+    pub(crate) fn open(root: &Path) -> Self {
+        let file = root.join("LOG_ENDS");
+        let text = fs::read_to_string(&file).unwrap_or_default();
+        let parse = |line: &str| {
+            let [id, term, index] = line.strip_suffix('\n')?.split(' ').collect::<Vec<_>>().try_into().ok()?;
+            Some((u64::from_str_radix(id, 16).ok()?, log_id(term.parse().ok()?, index.parse().ok()?)))
+        };
+        Self { ends: Mutex::new(text.split_inclusive('\n').filter_map(parse).collect()), saved: Mutex::new(text), file }
+    }
+
+    pub(crate) fn of(&self, id: u64) -> Option<LogId> {
+        self.ends.lock().get(&id).copied()
+    }
+
+    pub(crate) fn raise(&self, id: u64, end: Option<LogId>) {
+        if let Some(end) = end {
+            self.ends.lock().entry(id).and_modify(|known| *known = end.max(*known)).or_insert(end);
+        }
+    }
+
+    /// Writes the file where something has changed. Blocks. After a failure the next call tries again.
+    pub(crate) fn save(&self) {
+        let mut saved = self.saved.lock();
+        let text: String = self.ends.lock().iter().map(|(id, end)| format!("{id:016x} {} {}\n", end.leader_id.term, end.index)).collect();
+        let new = self.file.with_extension("new");
+        if text != *saved && fs::write(&new, &text).and_then(|()| fs::rename(&new, &self.file)).is_ok() {
+            *saved = text;
+        }
+    }
+}

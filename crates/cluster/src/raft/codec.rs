@@ -1,0 +1,208 @@
+//! The stored and sent form of what Raft keeps: votes, log ids, memberships, entries. Its own, so that it does not change with the library.
+//!
+//! Integers are LEB128, times eight bytes, texts are preceded by their length.
+//!
+//! ```text
+//! log id      index + 1 (0: none), term
+//! vote        0 none, 1 voted, 2 leads; term, node
+//! membership  configurations, each a list of node ids; nodes: id, address
+//! entry       term, kind (0 blank, 1 data, 2 membership); of data: revision and stamp before it, heads, length of the values
+//! ```
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use kvstore_embedded::replication::CommitRecord;
+use kvstore_storage::Position;
+use kvstore_types::{
+    DecodeError, Revision,
+    encoding::{Reader, Writer},
+};
+use openraft::{BasicNode, EntryPayload, entry::RaftEntry as _, impls::leader_id_std::LeaderId};
+
+use super::raft_types::{Entry, LogId, Membership, Proposal, StoredMembership, Vote, log_id};
+
+/// The name under which an engine keeps the membership.
+pub(crate) const MEMBERSHIP_NAME: &str = "membership";
+/// The name under which an engine keeps the number of the cluster.
+pub(crate) const CLUSTER_NAME: &str = "cluster";
+const BLANK: u8 = 0;
+const DATA: u8 = 1;
+const MEMBERSHIP: u8 = 2;
+
+/// What tells a cluster from others, by the nodes that it began with: their ids are random. The cursors of its change feed carry it.
+pub(crate) fn cluster_number(founders: impl Iterator<Item = u64>) -> u32 {
+    let mut founders: Vec<_> = founders.collect();
+    founders.sort_unstable();
+    founders.iter().fold(0, |number, id| crc32c::crc32c_append(number, &id.to_be_bytes()))
+}
+
+/// The number of a cluster, as an engine keeps it.
+pub(crate) fn decode_cluster_number(bytes: &[u8]) -> Result<u32, DecodeError> {
+    bytes.try_into().map(u32::from_be_bytes).map_err(|_| DecodeError::OutOfRange)
+}
+
+/// The bytes that `put` appends to an empty buffer.
+pub(crate) fn encoded(put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut out = Vec::with_capacity(64);
+    put(&mut out);
+    out.into()
+}
+
+pub(crate) fn put_log_id(out: &mut Vec<u8>, id: Option<&LogId>) {
+    out.put_varint(id.map_or(0, |id| id.index + 1));
+    out.put_varint(id.map_or(0, |id| id.leader_id.term));
+}
+
+pub(crate) fn take_log_id(bytes: &mut &[u8]) -> Result<Option<LogId>, DecodeError> {
+    let (number, term) = (bytes.take_varint()?, bytes.take_varint()?);
+    Ok(number.checked_sub(1).map(|index| log_id(term, index)))
+}
+
+pub(crate) fn put_position(out: &mut Vec<u8>, position: Position) {
+    out.put_varint(position.revision.0);
+    out.put_time(position.stamp);
+}
+
+pub(crate) fn take_position(bytes: &mut &[u8]) -> Result<Position, DecodeError> {
+    Ok(Position { revision: Revision(bytes.take_varint()?), stamp: bytes.take_time()? })
+}
+
+pub(crate) fn put_vote(out: &mut Vec<u8>, vote: Option<&Vote>) {
+    out.push(vote.map_or(0, |vote| 1 + u8::from(vote.committed)));
+    out.put_varint(vote.map_or(0, |vote| vote.leader_id.term));
+    out.put_varint(vote.map_or(0, |vote| vote.leader_id.voted_for));
+}
+
+pub(crate) fn take_vote(bytes: &mut &[u8]) -> Result<Option<Vote>, DecodeError> {
+    let kind = bytes.take_u8()?;
+    let leader_id = LeaderId { term: bytes.take_varint()?, voted_for: bytes.take_varint()? };
+    match kind {
+        0 => Ok(None),
+        1 | 2 => Ok(Some(Vote { leader_id, committed: kind == 2 })),
+        _ => Err(DecodeError::OutOfRange),
+    }
+}
+
+/// Takes a vote that must be present.
+pub(crate) fn take_cast_vote(bytes: &mut &[u8]) -> Result<Vote, DecodeError> {
+    take_vote(bytes)?.ok_or(DecodeError::OutOfRange)
+}
+
+fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
+    out.put_varint(membership.get_joint_config().len() as u64);
+    for config in membership.get_joint_config() {
+        out.put_varint(config.len() as u64);
+        config.iter().for_each(|id| out.put_varint(*id));
+    }
+    out.put_varint(membership.nodes().count() as u64);
+    for (id, node) in membership.nodes() {
+        out.put_varint(*id);
+        out.put_bytes(node.addr.as_bytes());
+    }
+}
+
+fn take_membership(bytes: &mut &[u8]) -> Result<Membership, DecodeError> {
+    let configs =
+        (0..bytes.take_varint()?).map(|_| (0..bytes.take_varint()?).map(|_| bytes.take_varint()).collect::<Result<BTreeSet<_>, _>>());
+    let configs = configs.collect::<Result<Vec<_>, _>>()?;
+    let nodes = (0..bytes.take_varint()?).map(|_| Ok((bytes.take_varint()?, BasicNode::new(text(bytes.take_bytes()?)?))));
+    let nodes = nodes.collect::<Result<BTreeMap<_, _>, DecodeError>>()?;
+    Membership::new(configs, nodes).map_err(|_| DecodeError::OutOfRange)
+}
+
+/// The membership that holds, with the entry that made it so.
+pub(crate) fn encode_stored_membership(stored: &StoredMembership) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_log_id(&mut out, stored.log_id().as_ref());
+    put_membership(&mut out, stored.membership());
+    out
+}
+
+pub(crate) fn decode_stored_membership(mut bytes: &[u8]) -> Result<StoredMembership, DecodeError> {
+    let id = take_log_id(&mut bytes)?;
+    Ok(StoredMembership::new(id, take_membership(&mut bytes)?))
+}
+
+/// Appends an entry without its values. Its index is told by its place.
+pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
+    out.put_varint(entry.log_id.leader_id.term);
+    match &entry.payload {
+        EntryPayload::Blank => out.push(BLANK),
+        EntryPayload::Normal(proposal) => {
+            out.push(DATA);
+            put_position(out, proposal.evaluated_on);
+            out.put_bytes(&proposal.heads);
+            out.put_varint(values(entry).map(|value| value.len() as u64).sum());
+        }
+        EntryPayload::Membership(membership) => {
+            out.push(MEMBERSHIP);
+            put_membership(out, membership);
+        }
+    }
+}
+
+/// The values of an entry, in the order of their heads.
+pub(crate) fn values(entry: &Entry) -> impl Iterator<Item = &Bytes> + Clone {
+    let record = if let EntryPayload::Normal(proposal) = &entry.payload { Some(&proposal.record) } else { None };
+    record.into_iter().flat_map(|record| record.values())
+}
+
+/// An entry as it was written, still encoded.
+pub(crate) struct EncodedEntry<'a> {
+    pub(crate) id: LogId,
+    pub(crate) payload: EncodedPayload<'a>,
+}
+
+pub(crate) enum EncodedPayload<'a> {
+    Blank,
+    Data { evaluated_on: Position, heads: &'a [u8], values_len: u64 },
+    Membership(Membership),
+}
+
+impl<'a> EncodedEntry<'a> {
+    /// Takes the next entry.
+    pub(crate) fn take(bytes: &mut &'a [u8], index: u64) -> Result<Self, DecodeError> {
+        let id = log_id(bytes.take_varint()?, index);
+        let payload = match bytes.take_u8()? {
+            BLANK => EncodedPayload::Blank,
+            DATA => {
+                EncodedPayload::Data { evaluated_on: take_position(bytes)?, heads: bytes.take_bytes()?, values_len: bytes.take_varint()? }
+            }
+            MEMBERSHIP => EncodedPayload::Membership(take_membership(bytes)?),
+            _ => return Err(DecodeError::OutOfRange),
+        };
+        Ok(Self { id, payload })
+    }
+
+    pub(crate) const fn values_len(&self) -> u64 {
+        if let EncodedPayload::Data { values_len, .. } = self.payload { values_len } else { 0 }
+    }
+
+    /// Decodes it. `values` holds those of all entries from this one on, and loses this one's.
+    pub(crate) fn decode(self, values: &mut Bytes) -> Result<Entry, DecodeError> {
+        let own = take_values(values, self.values_len())?;
+        let payload = match self.payload {
+            EncodedPayload::Blank => EntryPayload::Blank,
+            EncodedPayload::Data { evaluated_on, heads, .. } => {
+                let record = Arc::new(CommitRecord::decode(heads, own)?);
+                EntryPayload::Normal(Proposal { evaluated_on, heads: Bytes::copy_from_slice(heads), record })
+            }
+            EncodedPayload::Membership(membership) => EntryPayload::Membership(membership),
+        };
+        Ok(Entry::new(self.id, payload))
+    }
+}
+
+/// Takes so many bytes off the front.
+pub(crate) fn take_values(values: &mut Bytes, length: u64) -> Result<Bytes, DecodeError> {
+    let length = usize::try_from(length).ok().filter(|length| *length <= values.len()).ok_or(DecodeError::Truncated)?;
+    Ok(values.split_to(length))
+}
+
+pub(crate) fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
+    std::str::from_utf8(bytes).map_err(|_| DecodeError::OutOfRange)
+}

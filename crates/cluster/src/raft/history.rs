@@ -1,0 +1,76 @@
+//! The change feed's way into the cluster's log: by the index of entries, which is the same on every node.
+
+use std::{collections::VecDeque, io};
+
+use bytes::{Bytes, BytesMut};
+use kvstore_embedded::replication::{CommitRecord, History, HistoryReader, LogOffset, Record};
+use kvstore_types::FeedCursor;
+use openraft::EntryPayload;
+
+use super::{
+    codec::encoded,
+    raft_log::{RaftLog, is_purged},
+    raft_types::{Entry, record_id},
+};
+
+impl History for RaftLog {
+    fn records(&self) -> Box<dyn HistoryReader + '_> {
+        Box::new(Entries { log: self, piece: VecDeque::new() })
+    }
+}
+
+struct Entries<'a> {
+    log: &'a RaftLog,
+    /// Entries that were read at once.
+    piece: VecDeque<Entry>,
+}
+
+impl Entries<'_> {
+    /// An entry, unless the log does not have it. Earlier ones are forgotten.
+    fn entry(&mut self, index: u64) -> io::Result<Option<&Entry>> {
+        while self.piece.pop_front_if(|entry| entry.log_id.index < index).is_some() {}
+        if self.piece.front().is_none_or(|entry| entry.log_id.index != index) {
+            self.piece = match self.log.read_piece(index..u64::MAX) {
+                Err(error) if is_purged(&error) => VecDeque::new(),
+                read => read?.into(),
+            };
+        }
+        Ok(self.piece.front().filter(|entry| entry.log_id.index == index))
+    }
+
+    /// The term of the entry before this one, which may be the last one that was purged.
+    fn term_before(&mut self, index: u64) -> io::Result<Option<u64>> {
+        let Some(before) = index.checked_sub(1) else { return Ok(Some(0)) };
+        let id = self.entry(before)?.map(|entry| entry.log_id).or_else(|| self.log.purged());
+        Ok(id.filter(|id| id.index == before).map(|id| id.leader_id.term))
+    }
+}
+
+impl HistoryReader for Entries<'_> {
+    fn record_after(
+        &mut self,
+        from: &FeedCursor,
+        wants_values: &mut dyn FnMut(&Record) -> bool,
+    ) -> io::Result<Option<(Record, LogOffset)>> {
+        // Records are counted from 1, and entries from 0.
+        let index = from.record;
+        let Some(predecessor_run) = self.term_before(index)? else { return Ok(None) };
+        let Some(entry) = self.entry(index)? else { return Ok(None) };
+        let proposal = if let EntryPayload::Normal(proposal) = &entry.payload { Some(proposal) } else { None };
+        let no_changes = || encoded(|heads| CommitRecord::default().encode_heads(heads));
+        let values = proposal.into_iter().flat_map(|proposal| proposal.record.values());
+        let mut record = Record {
+            id: record_id(&entry.log_id),
+            predecessor_run,
+            heads: proposal.map_or_else(no_changes, |proposal| proposal.heads.clone()),
+            values: Bytes::new(),
+            values_len: values.clone().map(|value| value.len() as u64).sum(),
+        };
+        if wants_values(&record) {
+            let mut joined = BytesMut::with_capacity(usize::try_from(record.values_len).map_err(io::Error::other)?);
+            values.for_each(|value| joined.extend_from_slice(value));
+            record.values = joined.freeze();
+        }
+        Ok(Some((record, LogOffset::default())))
+    }
+}

@@ -1,0 +1,93 @@
+//! Who leads, and the writer of this node while it does.
+//!
+//! A leadership begins with an entry that says nothing: once it is applied here, all older ones are, and what is read of the state is what the
+//! next group is evaluated on. Without that, updates were lost.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_embedded::replication::{Replica, StoreTime, Writer, mutant};
+use openraft::{ServerState, async_runtime::WatchReceiver as _};
+
+use super::{leader::Leader, timing::RETRY_PAUSE};
+use crate::member::Member;
+
+impl<E: Replica> Member<E> {
+    /// Notes who leads, until the node stops.
+    pub(crate) async fn follow_leader(self: Arc<Self>) {
+        let (mut metrics, mut voted) = (self.raft.server_metrics(), self.log.raft_log.watch_vote());
+        loop {
+            let now = metrics.borrow_watched().clone();
+            let term = now.vote.leader_id.term;
+            // Raft's metrics do not change while it waits for a stalled disk to store a vote. The log has the new term before the sync.
+            let leader = match now.current_leader.filter(|_| self.log.raft_log.term() <= term) {
+                Some(id) if id == self.id => (now.state == ServerState::Leader).then_some(Leader::Here(term)),
+                Some(id) => now.membership_config.get_node(&id).map(|node| Leader::There { id, url: node.addr.clone(), term }),
+                None => None,
+            };
+            let leader = leader.unwrap_or(Leader::None);
+            if *self.leader.borrow() != leader {
+                let node = now.current_leader.filter(|_| leader != Leader::None).and_then(|id| now.membership_config.get_node(&id));
+                tracing::info!(leader = node.map_or("none", |node| &node.addr), term, "the cluster's leader");
+                metrics::counter!("kvstore_cluster_leader_changes_total").increment((leader != Leader::None).into());
+                self.leader.send_replace(leader);
+            }
+            tokio::select! {
+                changed = metrics.changed() => if changed.is_err() { return },
+                _ = voted.changed() => {}
+            }
+        }
+    }
+
+    /// Orders the cluster's writes for as long as this node leads, each time that it does.
+    pub(crate) async fn lead(self: Arc<Self>, reclaim_every: Option<Duration>) {
+        let mut leader = self.leader.subscribe();
+        loop {
+            let term = tokio::select! {
+                biased;
+                () = self.stopping.cancelled() => return,
+                leads = leader.wait_for(|leader| matches!(leader, Leader::Here(_))) => match leads.as_deref() {
+                    Ok(Leader::Here(term)) => *term,
+                    _ => return,
+                },
+            };
+            if self.clock.now().is_none() {
+                self.poll_round().await;
+            }
+            let is_caught_up = async { self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term) };
+            let may_lead = self.impediment().is_none() && self.clock.now().is_some();
+            if !may_lead || !(mutant::is("leads-before-it-caught-up") || is_caught_up.await) {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            self.log.lead(term);
+            self.correct_clock();
+            let (engine, time) = (Arc::clone(&self.engine), StoreTime::new(Arc::clone(&self.clock.machine), self.engine.position().stamp));
+            let started = tokio::task::spawn_blocking(move || Writer::start(&engine, time, None, reclaim_every)).await;
+            // A leader without a writer would block the cluster, so the node exits and another one takes over.
+            let Ok(Ok(writer)) = started else { return self.state.fail("the threads of its writer could not be started".into()) };
+            let writer = Arc::new(writer);
+            self.writer.send_replace(Some(Arc::clone(&writer)));
+            tokio::select! {
+                _ = leader.wait_for(|leader| *leader != Leader::Here(term)) => {}
+                _ = writer.committer.failed() => {}
+                _ = self.exclusion.refused() => {}
+                () = self.stopping.cancelled() => {}
+            }
+            self.writer.send_replace(None);
+            // This waits for the outcome of its last proposal, so the next writer never overlaps with it.
+            end(writer).await;
+        }
+    }
+}
+
+/// Waits until no request uses the writer, and then joins its threads off the async workers.
+async fn end<E: Replica>(mut writer: Arc<Writer<E>>) {
+    writer.committer.close();
+    loop {
+        match Arc::try_unwrap(writer) {
+            Ok(last) => return drop(tokio::task::spawn_blocking(move || drop(last)).await),
+            Err(held) => writer = held,
+        }
+        tokio::time::sleep(RETRY_PAUSE / 10).await;
+    }
+}

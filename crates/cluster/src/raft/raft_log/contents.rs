@@ -1,0 +1,266 @@
+//! What is in the log: the newest entries themselves, and where the others are in the files.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    ops::Range,
+    time::Duration,
+};
+
+use kvstore_embedded::replication::{ClosedSegment, LogOffset};
+use openraft::{EntryPayload, LogIdOptionExt as _, storage::IOFlushed};
+
+use super::{
+    files::Files,
+    step::{RecordPlace, Step},
+    sync_times::SyncTimes,
+};
+use crate::raft::raft_types::{Entry, LogId, Types, Vote};
+
+/// Between two places that are known there is about so much log.
+const PLACE_EVERY_BYTES: u64 = 64 << 10;
+/// A piece of the log that is read or sent at once ends with the entry that makes it this large. A leader has one in memory for each follower.
+const PIECE_BYTES: u64 = 1 << 20;
+
+/// A closed file of the log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LogFile {
+    /// The index after the last entry that goes with it.
+    pub(crate) end: u64,
+    /// The size of the files before it.
+    pub(crate) earlier_bytes: u64,
+    /// The size of the log after it.
+    pub(crate) later_bytes: u64,
+    /// The time since it was closed.
+    pub(crate) age: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct Contents {
+    /// The last entry that is not in the log any more.
+    pub(super) purged: Option<LogId>,
+    pub(super) last: Option<LogId>,
+    pub(super) vote: Option<Vote>,
+    pub(super) committed: Option<LogId>,
+    /// The newest entries, without a gap up to the last one.
+    recent: VecDeque<Entry>,
+    recent_bytes: u64,
+    /// Entries that are on disk stay in `recent` up to so many bytes, for nodes that are a moment behind.
+    recent_bytes_max: u64,
+    /// Where records begin, by the index of their first entry.
+    places: BTreeMap<u64, RecordPlace>,
+    /// The index after the last entry that is on disk.
+    written: u64,
+    pub(super) queue: Vec<Step>,
+    /// Memory of the entries that are queued or being written.
+    pub(super) unsynced_bytes: u64,
+    pub(super) syncs: SyncTimes,
+    /// The record up to which files may be deleted.
+    pub(super) deletable: u64,
+    /// The files but the last one, oldest first.
+    pub(super) closed: Vec<ClosedSegment>,
+    /// The size of the last file.
+    pub(super) open_bytes: u64,
+    /// Why nothing is written any more.
+    pub(super) failure: Option<String>,
+    pub(super) is_full: bool,
+    pub(super) is_stopping: bool,
+}
+
+fn entry_bytes(entry: &Entry) -> u64 {
+    64 + if let EntryPayload::Normal(proposal) = &entry.payload { proposal.bytes() } else { 0 }
+}
+
+impl Contents {
+    /// Reads the files. Entries after `applied` come into memory.
+    pub(super) fn read(files: &Files, applied: Option<&LogId>, recent_bytes_max: u64) -> io::Result<Self> {
+        let mut contents = Self { recent_bytes_max, ..Self::default() };
+        files.read_all(applied.copied().next_index(), &mut |place, record| {
+            (contents.vote, contents.committed) = (record.vote, record.committed);
+            for step in record.steps {
+                if contents.last.is_none() {
+                    (contents.purged, contents.last) = (step.previous, step.previous);
+                }
+                contents.begin_after(step.previous);
+                if let Some(first) = step.ids.first() {
+                    contents.note_place(first.index, place);
+                    contents.last = step.ids.last().copied();
+                }
+                step.entries.into_iter().for_each(|entry| contents.keep(entry));
+                while contents.recent_bytes > recent_bytes_max {
+                    contents.drop_oldest();
+                }
+            }
+        })?;
+        contents.written = contents.last.next_index();
+        Ok(contents)
+    }
+
+    fn keep(&mut self, entry: Entry) {
+        self.recent_bytes += entry_bytes(&entry);
+        self.recent.push_back(entry);
+    }
+
+    fn drop_oldest(&mut self) {
+        self.recent_bytes -= self.recent.pop_front().as_ref().map_or(0, entry_bytes);
+    }
+
+    fn note_place(&mut self, first: u64, place: RecordPlace) {
+        let is_near = |(_, last): (&u64, &RecordPlace)| {
+            last.place.segment == place.place.segment && place.place.offset < last.place.offset + PLACE_EVERY_BYTES
+        };
+        if self.places.is_empty() {
+            self.deletable = self.deletable.max(place.number.saturating_sub(1));
+        }
+        if !self.places.last_key_value().is_some_and(is_near) {
+            self.places.insert(first, place);
+        }
+    }
+
+    /// Has the log end with an entry that it has, or go on after one that it lacks.
+    pub(super) fn begin_after(&mut self, previous: Option<LogId>) {
+        if previous == self.last {
+            return;
+        }
+        let next = previous.next_index();
+        if next > self.last.next_index() {
+            // What lies between came by a snapshot.
+            self.recent.clear();
+            self.forget_places();
+            self.purged = previous;
+        } else if next < self.purged.next_index() {
+            // The oldest file begins with entries that a later record truncates.
+            self.purged = previous;
+        }
+        while self.recent.back().is_some_and(|entry| entry.log_id.index >= next) {
+            self.recent.pop_back();
+        }
+        self.recent_bytes = self.recent.iter().map(entry_bytes).sum();
+        drop(self.places.split_off(&next));
+        self.written = self.written.min(next);
+        self.last = previous;
+    }
+
+    /// Appends entries, and queues them to be written.
+    pub(super) fn append(&mut self, entries: Vec<Entry>, flushed: Option<IOFlushed<Types>>) {
+        let previous = self.last;
+        for entry in &entries {
+            self.last = Some(entry.log_id);
+            self.unsynced_bytes += entry_bytes(entry);
+            self.keep(entry.clone());
+        }
+        self.queue.push(Step { previous, entries, flushed });
+    }
+
+    /// Whether an entry is in memory, and not another one in its place.
+    fn has_recent(&self, id: &LogId) -> bool {
+        let first = self.recent.front().map_or(u64::MAX, |entry| entry.log_id.index);
+        let place = id.index.checked_sub(first).and_then(|place| usize::try_from(place).ok());
+        place.and_then(|place| self.recent.get(place)).is_some_and(|entry| entry.log_id == *id)
+    }
+
+    /// Whether the entry of this index, if there is one, is in memory.
+    pub(super) fn is_recent(&self, index: u64) -> bool {
+        index >= self.recent.front().map_or(self.last.next_index(), |entry| entry.log_id.index)
+    }
+
+    /// Notes that steps are on disk.
+    pub(super) fn written(&mut self, steps: &[Step], place: LogOffset, number: u64) {
+        self.is_full = false;
+        for step in steps {
+            self.unsynced_bytes -= step.entries.iter().map(entry_bytes).sum::<u64>();
+            if let Some((first, last)) = step.entries.first().zip(step.entries.last())
+                && self.has_recent(&last.log_id)
+            {
+                self.note_place(first.log_id.index, RecordPlace { place, number });
+                self.written = last.log_id.index + 1;
+            }
+        }
+        while self.recent_bytes > self.recent_bytes_max && self.recent.front().is_some_and(|entry| entry.log_id.index < self.written) {
+            self.drop_oldest();
+        }
+    }
+
+    /// Forgets entries up to this one. Says whether the log is empty now.
+    pub(super) fn purge(&mut self, upto: LogId) -> bool {
+        self.purged = self.purged.max(Some(upto));
+        // What comes after it may begin within that record.
+        if let Some((first, place)) = self.places.range(..=upto.index + 1).next_back().map(|(first, place)| (*first, *place)) {
+            self.deletable = self.deletable.max(place.number.saturating_sub(1));
+            self.places = self.places.split_off(&first);
+        }
+        while self.recent.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
+            self.drop_oldest();
+        }
+        let is_empty = self.last.next_index() <= self.purged.next_index();
+        if is_empty {
+            self.last = self.purged;
+            self.forget_places();
+        }
+        is_empty
+    }
+
+    /// Has all files deleted that end before what comes next. A place that stayed would be taken for the first file's for ever.
+    fn forget_places(&mut self) {
+        if let Some((_, last)) = std::mem::take(&mut self.places).pop_last() {
+            self.deletable = self.deletable.max(last.number);
+        }
+    }
+
+    /// The indexes of the first entry, and after the last one.
+    pub(super) fn range(&self) -> (u64, u64) {
+        (self.first(), self.last.next_index())
+    }
+
+    /// The index of the first entry. A log that nothing was purged from may begin after 0.
+    pub(super) fn first(&self) -> u64 {
+        let found =
+            self.places.first_key_value().map(|(first, _)| *first).into_iter().chain(self.recent.front().map(|entry| entry.log_id.index));
+        if self.purged.is_some() { self.purged.next_index() } else { found.min().unwrap_or(0) }
+    }
+
+    /// Entries of this range that are in memory, and the range of those that are in the files alone. The range begins within the log.
+    pub(super) fn read_recent(&self, range: &Range<u64>) -> (Range<u64>, Vec<Entry>) {
+        let range = range.start..range.end.min(self.last.next_index());
+        let first = self.recent.front().map_or(range.end, |entry| entry.log_id.index);
+        let recent = self.recent.iter().skip(usize::try_from(range.start.saturating_sub(first)).unwrap_or(usize::MAX));
+        let recent = recent.take_while(|entry| entry.log_id.index < range.end).cloned().collect();
+        (range.start..first.min(range.end), recent)
+    }
+
+    /// Where to look for entries of this range: from a record on, up to before another one, if there is one.
+    pub(super) fn places_of(&self, range: &Range<u64>) -> Option<(LogOffset, Option<u64>)> {
+        let from = self.places.range(..=range.start).next_back().map(|(_, place)| place.place)?;
+        Some((from, self.places.range(range.end..).next().map(|(_, place)| place.number)))
+    }
+
+    /// The closed files that entries follow, oldest first.
+    pub(super) fn files(&self) -> impl Iterator<Item = LogFile> {
+        let all_bytes = self.open_bytes + self.closed.iter().map(|file| file.bytes).sum::<u64>();
+        let (mut places, mut bytes) = (self.places.iter().peekable(), 0);
+        self.closed.iter().map_while(move |file| {
+            while places.next_if(|(_, place)| place.number <= file.last).is_some() {}
+            let earlier_bytes = bytes;
+            bytes += file.bytes;
+            Some(LogFile { end: *places.peek()?.0, earlier_bytes, later_bytes: all_bytes - bytes, age: file.closed.elapsed() })
+        })
+    }
+
+    /// Where a piece ends that begins with this entry: a read must not take all of the log into memory.
+    pub(super) fn piece_end(&self, from: u64) -> u64 {
+        if self.is_recent(from) {
+            let mut bytes = 0;
+            let mut later = self.recent.iter().skip(self.recent.partition_point(|entry| entry.log_id.index < from));
+            let last = later.find(|entry| {
+                bytes += entry_bytes(entry);
+                bytes >= PIECE_BYTES
+            });
+            return last.map_or(u64::MAX, |entry| entry.log_id.index + 1);
+        }
+        let start = self.places.range(..=from).next_back().map(|(_, start)| start.place);
+        let is_far =
+            |place: LogOffset| start.is_none_or(|start| place.segment != start.segment || place.offset >= start.offset + PIECE_BYTES);
+        let far = self.places.range(from + 1..).find(|(_, later)| is_far(later.place)).map(|(index, _)| *index);
+        far.into_iter().chain(self.recent.front().map(|entry| entry.log_id.index)).min().unwrap_or(u64::MAX)
+    }
+}

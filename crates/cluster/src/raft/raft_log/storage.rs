@@ -1,0 +1,201 @@
+//! The log as the Raft library uses it.
+
+use std::{
+    fmt::Debug,
+    io,
+    ops::{Bound, Range, RangeBounds},
+};
+
+use futures_util::{
+    TryStreamExt as _,
+    stream::{self, Stream},
+};
+use kvstore_embedded::replication::mutant;
+use openraft::{
+    LogIdOptionExt as _, OptionalSend, RaftLogReader,
+    storage::{IOFlushed, LogState, RaftLogStorage},
+    type_config::TypeConfigExt as _,
+};
+
+use super::{RaftLog, contents::Contents, step::Step};
+use crate::raft::raft_types::{Entry, LogId, Types, Vote};
+
+fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(first) => *first,
+        Bound::Excluded(before) => before + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(last) => last.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end.max(start)
+}
+
+/// Whether a read failed since it began before the log's first entry.
+pub(crate) fn is_purged(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|error| error.is::<Purged>())
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the log begins with entry {first}, and entry {wanted} is needed")]
+struct Purged {
+    first: u64,
+    wanted: u64,
+}
+
+fn check_start(contents: &Contents, range: &Range<u64>) -> io::Result<()> {
+    let first = contents.first();
+    if range.start < first && !range.is_empty() { Err(io::Error::other(Purged { first, wanted: range.start })) } else { Ok(()) }
+}
+
+impl RaftLog {
+    /// Entries of a range, as far as the log goes, from memory and from the files. Blocks where they are needed.
+    ///
+    /// # Errors
+    /// The range begins before the log ([`is_purged`]), or the files can't be read.
+    fn read(&self, range: &Range<u64>) -> io::Result<Vec<Entry>> {
+        let contents = self.contents();
+        check_start(&contents, range)?;
+        let (in_files, recent) = contents.read_recent(range);
+        if in_files.is_empty() {
+            return Ok(recent);
+        }
+        let places = contents.places_of(&in_files);
+        drop(contents);
+        let mut entries = places.map(|places| self.0.files.read(&in_files, places)).transpose()?.unwrap_or_default();
+        if entries.len() as u64 != in_files.end - in_files.start {
+            // A file may have been deleted meanwhile.
+            check_start(&self.contents(), range)?;
+            return Err(io::Error::other(format!("entries {} to {} are not in the log's files", in_files.start, in_files.end - 1)));
+        }
+        entries.extend(recent);
+        Ok(entries)
+    }
+
+    /// Entries from the first of a range on, as many as are read at once.
+    ///
+    /// # Errors
+    /// The range begins before the log ([`is_purged`]), or the files can't be read.
+    pub(crate) fn read_piece(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+        let contents = self.contents();
+        let start = if mutant::is("starts-with-a-hole") { range.start.max(contents.first()) } else { range.start };
+        let end = range.end.min(contents.piece_end(start));
+        drop(contents);
+        self.read(&(start..end))
+    }
+
+    /// Changes what is in the log, and has its thread do what follows from that.
+    fn change(&self, change: impl FnOnce(&mut Contents)) -> io::Result<()> {
+        let mut contents = self.contents();
+        if let Some(failure) = &contents.failure {
+            return Err(io::Error::other(failure.clone()));
+        }
+        change(&mut contents);
+        self.0.state.changed.notify_all();
+        Ok(())
+    }
+}
+
+impl RaftLogReader<Types> for RaftLog {
+    /// The library asks for those of a range that are there, and only while it starts.
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(&mut self, range: R) -> io::Result<Vec<Entry>> {
+        let (range, first) = (bounds(&range), self.contents().first());
+        tokio::task::block_in_place(|| self.read(&(range.start.max(first)..range.end)))
+    }
+
+    /// For senders. One that is ending may ask for what was purged meanwhile: it gets nothing, since an error would end the node.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        match tokio::task::block_in_place(|| self.read_piece(start..end)) {
+            Err(error) if is_purged(&error) => Ok(Vec::new()),
+            read => read,
+        }
+    }
+
+    /// Piece by piece: all that is committed and not applied may be much.
+    async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: R,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+        let (log, range) = (self.clone(), bounds(&range));
+        let pieces = stream::try_unfold(range.start, move |from| {
+            let log = log.clone();
+            async move {
+                if from >= range.end {
+                    return Ok(None);
+                }
+                let piece = tokio::task::block_in_place(|| log.read_piece(from..range.end))?;
+                let next = piece.last().map_or(range.end, |entry| entry.log_id.index + 1);
+                Ok::<_, io::Error>(Some((stream::iter(piece.into_iter().map(Ok)), next)))
+            }
+        });
+        Box::pin(pieces.try_flatten())
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.contents().vote)
+    }
+}
+
+impl RaftLogStorage<Types> for RaftLog {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        let contents = self.contents();
+        Ok(LogState { last_purged_log_id: contents.purged, last_log_id: contents.last })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let (tell, told) = Types::oneshot();
+        self.change(|contents| {
+            contents.vote = Some(*vote);
+            contents.append(Vec::new(), Some(IOFlushed::signal(tell)));
+        })?;
+        self.0.state.vote.send_replace(Some(*vote));
+        self.0.state.progress.send_replace(());
+        told.await.map_err(io::Error::other)?
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        // It is written with the next record, and costs no sync of its own.
+        self.contents().committed = committed;
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        let contents = self.contents();
+        Ok(contents.committed.min(contents.last))
+    }
+
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries = entries.into_iter().collect();
+        self.change(|contents| contents.append(entries, Some(flushed)))
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.change(|contents| {
+            if last.next_index() < contents.last.next_index() {
+                contents.begin_after(last);
+                contents.queue.push(Step { previous: last, entries: Vec::new(), flushed: None });
+            }
+        })
+    }
+
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        self.change(|contents| {
+            if contents.purge(upto) {
+                contents.queue.push(Step { previous: contents.last, entries: Vec::new(), flushed: None });
+            }
+        })
+    }
+}

@@ -1,0 +1,46 @@
+//! `ReadRounds`: lets all waiting reads share one question to the leader (`read_barrier.rs`). A read needs a round that started after it
+//! arrived. Rounds also run without reads, so their success shows whether the node is ready.
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, timeout},
+};
+
+#[derive(Default)]
+pub(crate) struct ReadRounds {
+    started: AtomicU64,
+    wanted: Notify,
+    /// The number of the last successful round, and when it ended.
+    passed: watch::Sender<Option<(u64, Instant)>>,
+    /// How many entries were committed when the leader last responded.
+    pub(crate) committed: AtomicU64,
+}
+
+impl ReadRounds {
+    /// Returns the number of the new round.
+    pub(crate) fn start(&self) -> u64 {
+        self.started.fetch_add(1, Ordering::SeqCst) + 1
+    }
+
+    /// Releases the reads of a successful round, and waits until the next read arrives or `pause` is over.
+    pub(crate) async fn finish(&self, round: u64, pause: Duration) {
+        self.passed.send_replace(Some((round, Instant::now())));
+        let _ = timeout(pause, self.wanted.notified()).await;
+    }
+
+    /// Whether a round that starts after this call succeeds in time.
+    pub(crate) async fn next_passes(&self, within: Duration) -> bool {
+        let (running, mut passed) = (self.started.load(Ordering::SeqCst), self.passed.subscribe());
+        self.wanted.notify_one();
+        timeout(within, passed.wait_for(|passed| passed.is_some_and(|(round, _)| round > running))).await.is_ok()
+    }
+
+    pub(crate) fn has_passed_within(&self, period: Duration) -> bool {
+        self.passed.borrow().is_some_and(|(_, at)| at.elapsed() <= period)
+    }
+}

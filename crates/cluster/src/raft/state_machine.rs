@@ -1,0 +1,259 @@
+//! The state machine of Raft: applies committed entries to this node's engine, in their order and nowhere else.
+
+use std::{
+    io,
+    sync::{Arc, OnceLock},
+};
+
+use futures_util::{Stream, StreamExt as _};
+use kvstore_embedded::{
+    ChangeFeed,
+    replication::{CommitRecord, LogOffset, Replica, mutant},
+};
+use kvstore_storage::{EngineError, Position};
+use kvstore_types::{Timestamp, encoding::Reader as _};
+use openraft::{
+    EntryPayload, OptionalSend, RaftSnapshotBuilder,
+    storage::{EntryResponder, RaftStateMachine},
+};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::{
+    codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_cluster_number, decode_stored_membership, encode_stored_membership},
+    proposals::Proposals,
+    raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
+    term_starts,
+};
+use crate::snapshot::{Snapshot, SnapshotData, Snapshots};
+
+/// This node's part in Raft.
+pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+
+const NEVER: Timestamp = Timestamp::from_micros(i64::MAX);
+
+/// Cheap to clone; clones are the same state.
+#[derive(Clone)]
+pub(crate) struct StateMachine(Arc<Shared>);
+
+struct Shared {
+    replica: Arc<dyn Replica>,
+    snapshots: Snapshots,
+    feed: Arc<ChangeFeed>,
+    proposals: Arc<Proposals>,
+    membership: Mutex<StoredMembership>,
+    /// How many entries are applied.
+    applied: watch::Sender<u64>,
+    /// Why nothing can be applied any more, if that is so.
+    failure: watch::Sender<Option<String>>,
+    /// When the next entry expires that readers still see, in microseconds.
+    next_expiry: Mutex<Timestamp>,
+    /// How many entries are applied, and the position after them, of one moment.
+    reached: Mutex<(u64, Position)>,
+    /// The index of an entry that the leader evaluated on another state. Neither it nor any later entry is applied.
+    misplaced: OnceLock<u64>,
+}
+
+impl StateMachine {
+    /// # Errors
+    /// What the engine keeps of the cluster can't be read.
+    pub(crate) fn new(replica: Arc<dyn Replica>, feed: Arc<ChangeFeed>, proposals: Arc<Proposals>) -> Result<Self, EngineError> {
+        // Earlier versions skipped misplaced entries and stored their indexes. Watchers must not read those entries as changes.
+        let skipped = replica.meta("passed-over")?.unwrap_or_default();
+        let mut indexes = &skipped[..];
+        std::iter::from_fn(|| indexes.take_varint().ok()).last().into_iter().for_each(|index| feed.forget_until(index + 1));
+        let shared = Shared {
+            membership: Default::default(),
+            snapshots: Snapshots::new(Arc::clone(&replica)),
+            replica,
+            feed,
+            proposals,
+            applied: Default::default(),
+            failure: Default::default(),
+            next_expiry: Default::default(),
+            reached: Default::default(),
+            misplaced: Default::default(),
+        };
+        shared.load()?;
+        Ok(Self(Arc::new(shared)))
+    }
+
+    /// How many entries are applied.
+    pub(crate) fn applied(&self) -> watch::Receiver<u64> {
+        self.0.applied.subscribe()
+    }
+
+    /// How many entries are applied, and the position after them.
+    pub(crate) fn reached(&self) -> (u64, Position) {
+        *self.0.reached.lock()
+    }
+
+    /// The index of the entry at which this node stopped applying its log, if it did.
+    pub(crate) fn misplaced(&self) -> Option<u64> {
+        self.0.misplaced.get().copied()
+    }
+
+    /// Why nothing can be applied any more, once that is so.
+    pub(crate) fn failure(&self) -> watch::Receiver<Option<String>> {
+        self.0.failure.subscribe()
+    }
+
+    /// Notes that this node can't go on.
+    pub(crate) fn fail(&self, reason: String) {
+        self.0.failure.send_modify(|known| *known = known.take().or(Some(reason)));
+    }
+
+    /// When the next entry expires that readers still see.
+    pub(crate) fn next_expiry(&self) -> Timestamp {
+        *self.0.next_expiry.lock()
+    }
+
+    /// Applies entries that nobody else may have: of a node that goes on alone.
+    pub(crate) fn apply_all(&self, entries: &[Entry]) -> Result<(), EngineError> {
+        entries.iter().try_for_each(|entry| self.0.apply(entry))
+    }
+
+    /// The membership that is applied.
+    pub(crate) fn membership(&self) -> StoredMembership {
+        self.0.membership.lock().clone()
+    }
+
+    fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta { last_log_id: entry_id(self.0.replica.applied()), last_membership: self.0.membership.lock().clone() }
+    }
+}
+
+fn next_expiry(replica: &dyn Replica) -> Result<Timestamp, EngineError> {
+    Ok(replica.next_expiry(replica.position().stamp)?.unwrap_or(NEVER))
+}
+
+impl Shared {
+    /// Reads the state of the engine after a start or after the installation of a snapshot.
+    fn load(&self) -> Result<(), EngineError> {
+        if let Some(number) = self.replica.meta(CLUSTER_NAME)? {
+            self.feed.belongs_to(decode_cluster_number(&number)?);
+        }
+        let membership = self.replica.meta(MEMBERSHIP_NAME)?.map(|bytes| decode_stored_membership(&bytes)).transpose()?;
+        *self.membership.lock() = membership.unwrap_or_default();
+        *self.next_expiry.lock() = next_expiry(&*self.replica)?;
+        self.publish(self.replica.applied().number);
+        Ok(())
+    }
+
+    fn publish(&self, applied: u64) {
+        *self.reached.lock() = (applied, self.replica.position());
+        self.applied.send_replace(applied);
+    }
+
+    fn apply(&self, entry: &Entry) -> Result<(), EngineError> {
+        let (id, term) = (record_id(&entry.log_id), entry.log_id.leader_id.term);
+        if matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.evaluated_on != self.replica.position())
+            && self.misplaced.set(entry.log_id.index).is_ok()
+        {
+            metrics::counter!("kvstore_cluster_misplaced_total").increment(1);
+        }
+        if self.misplaced.get().is_some() {
+            self.proposals.abandon();
+            return Ok(());
+        }
+        self.proposals.reached(term);
+        match &entry.payload {
+            EntryPayload::Normal(proposal) => {
+                if mutant::is("leader-misses-a-change") && self.proposals.is_waiting() && id.number % 100 == 0 {
+                    self.replica.apply_next(id, &CommitRecord { keys: Vec::new(), ..(*proposal.record).clone() })?;
+                } else {
+                    self.replica.apply_next(id, &proposal.record)?;
+                }
+                self.feed.publish(id, &proposal.record, LogOffset::default());
+            }
+            payload => {
+                let mut unchanged = self.replica.unchanged();
+                // No term begins with data.
+                unchanged.meta.extend(term_starts::with_entry(&*self.replica, &entry.log_id)?);
+                if let EntryPayload::Membership(membership) = payload {
+                    let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
+                    unchanged.meta.push((MEMBERSHIP_NAME.to_owned(), encode_stored_membership(&stored)));
+                    if self.replica.meta(CLUSTER_NAME)?.is_none() {
+                        let number = cluster_number(membership.voter_ids());
+                        unchanged.meta.push((CLUSTER_NAME.to_owned(), number.to_be_bytes().to_vec()));
+                        self.feed.belongs_to(number);
+                    }
+                    *self.membership.lock() = stored;
+                }
+                self.replica.apply_next(id, &unchanged)?;
+                self.feed.publish(id, &unchanged, LogOffset::default());
+            }
+        }
+        self.follow_expiry(entry)?;
+        self.publish(id.number);
+        if matches!(entry.payload, EntryPayload::Normal(_)) {
+            self.proposals.applied(term);
+        }
+        Ok(())
+    }
+
+    fn follow_expiry(&self, entry: &Entry) -> Result<(), EngineError> {
+        let mut next = self.next_expiry.lock();
+        if self.replica.position().stamp >= *next {
+            *next = next_expiry(&*self.replica)?;
+        } else if let EntryPayload::Normal(proposal) = &entry.payload {
+            *next = (*next).min(proposal.record.first_expiry().unwrap_or(NEVER));
+        }
+        Ok(())
+    }
+}
+
+impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        let SnapshotMeta { last_log_id, last_membership } = self.meta();
+        Ok((last_log_id, last_membership))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
+    {
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            // It may wait for the disk.
+            let applied = tokio::task::block_in_place(|| self.0.apply(&entry));
+            applied.inspect_err(|error| self.fail(error.to_string())).map_err(io::Error::other)?;
+            if let Some(responder) = responder {
+                responder.send(());
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
+        let shared = &self.0;
+        tokio::task::block_in_place(|| match snapshot {
+            SnapshotData::Received(copy) => shared.replica.install(&copy.path).map_err(io::Error::other),
+            SnapshotData::Live(node) => shared.replica.install(&node.copy()?.path).map_err(io::Error::other),
+        })?;
+        shared.proposals.abandon();
+        shared.feed.restart(shared.replica.applied());
+        shared.load().map_err(io::Error::other)
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        let meta = self.meta();
+        Ok(meta.last_log_id.is_some().then(|| Snapshot { meta, snapshot: SnapshotData::Live(self.0.snapshots.clone()) }))
+    }
+}
+
+/// A snapshot is what the state is: its files are made once another node needs them.
+impl RaftSnapshotBuilder<Types> for StateMachine {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        Ok(Snapshot { meta: self.meta(), snapshot: SnapshotData::Live(self.0.snapshots.clone()) })
+    }
+}

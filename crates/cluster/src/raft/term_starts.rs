@@ -1,0 +1,45 @@
+//! The first entry of each recent term, kept with the data. It gives the term of an entry that the log has purged (`divergence.rs`).
+//!
+//! Stored as pairs of term and index, in LEB128. Nodes of the first version keep none, so the list begins again after a gap.
+
+use kvstore_embedded::replication::Replica;
+use kvstore_storage::EngineError;
+use kvstore_types::encoding::{Reader as _, Writer as _};
+
+use super::raft_types::LogId;
+
+const NAME: &str = "term-starts";
+const TERMS_MAX: usize = 1_024;
+
+fn load(replica: &dyn Replica) -> Result<Vec<(u64, u64)>, EngineError> {
+    let stored = replica.meta(NAME)?.unwrap_or_default();
+    let (mut rest, mut starts) = (&stored[..], Vec::new());
+    while !rest.is_empty() {
+        starts.push((rest.take_varint()?, rest.take_varint()?));
+    }
+    Ok(starts)
+}
+
+/// The name and the value that an engine has to keep with the next entry, if that begins a term.
+pub(crate) fn with_entry(replica: &dyn Replica, next: &LogId) -> Result<Option<(String, Vec<u8>)>, EngineError> {
+    let (previous, term) = (replica.applied().run, next.leader_id.term);
+    if previous == term {
+        return Ok(None);
+    }
+    let mut starts = load(replica)?;
+    if starts.last().is_some_and(|(last, _)| *last != previous) {
+        starts.clear();
+    }
+    starts.push((term, next.index));
+    let mut stored = Vec::new();
+    for (term, index) in starts.iter().skip(starts.len().saturating_sub(TERMS_MAX)) {
+        stored.put_varint(*term);
+        stored.put_varint(*index);
+    }
+    Ok(Some((NAME.to_owned(), stored)))
+}
+
+/// The term of an applied entry, unless that is before the first start that is kept.
+pub(crate) fn term_of(replica: &dyn Replica, index: u64) -> Option<u64> {
+    load(replica).ok()?.into_iter().rfind(|(_, start)| *start <= index).map(|(term, _)| term)
+}

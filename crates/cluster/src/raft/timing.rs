@@ -1,0 +1,78 @@
+//! `Timing`: the timeouts that depend on the network and the disks. All of them derive from the election timeout.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_embedded::replication::mutant;
+use openraft::{Config, ConfigError};
+
+/// The pause between two polls of the other members.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// How long a poll waits for its response. It is fixed, because a silent member delays the next poll of the other members by this much.
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(900);
+/// The pause before a request looks for a leader again.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy)]
+pub(crate) struct Timing {
+    pub(crate) election: Duration,
+}
+
+impl Timing {
+    /// The interval between heartbeats. openraft also uses it as the timeout of each heartbeat.
+    pub(crate) fn heartbeat(self) -> Duration {
+        self.election / 4
+    }
+
+    /// Opening a connection takes four round trips with TLS.
+    pub(crate) fn connect(self) -> Duration {
+        self.election.max(Duration::from_secs(1))
+    }
+
+    /// How long a request waits for a leader. This covers a failover, including one split vote.
+    pub(crate) fn request(self) -> Duration {
+        (self.election * 4).max(Duration::from_secs(3))
+    }
+
+    /// A disk whose sync takes this long counts as stalled.
+    pub(crate) fn stall(self) -> Duration {
+        (self.election * 2).max(Duration::from_secs(5))
+    }
+
+    /// Whether elections succeed reliably on a disk with this sync time. An election takes three consecutive syncs.
+    pub(crate) fn supports_sync(self, sync: Duration) -> bool {
+        sync <= self.election / 2
+    }
+
+    /// Explains failing elections if a measured time is too long for the election timeout.
+    pub(crate) fn problem(self, round_trip: Duration, sync: Duration) -> Option<String> {
+        let (name, measured, factor) = match round_trip > self.election / 5 {
+            _ if !self.supports_sync(sync) => ("the sync time of the log", sync, "twice"),
+            true => ("the round-trip time to another node", round_trip, "five times"),
+            false => return None,
+        };
+        let (measured, election) = (measured.as_millis(), self.election.as_millis());
+        Some(format!("{name} is {measured} ms, and --election-timeout-ms (now {election}) must be at least {factor} that on all nodes"))
+    }
+
+    pub(crate) fn raft_config(self) -> Result<Arc<Config>, ConfigError> {
+        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let config = Config {
+            cluster_name: "kvstore".into(),
+            heartbeat_interval: millis(self.heartbeat()),
+            // `election.rs` starts the elections, so these two only set the timeout of a vote request and the leader's lease.
+            enable_elect: false,
+            election_timeout_min: millis(self.election).saturating_sub(1),
+            election_timeout_max: millis(self.election),
+            quorum_loss_probe_interval: Some(millis(self.election * 2)),
+            // `log_bound.rs` decides when to build a snapshot and purge the log.
+            snapshot_policy: openraft::SnapshotPolicy::Never,
+            max_in_snapshot_log_to_keep: u64::MAX,
+            // A follower whose log was rolled back must not crash the leader. The follower excludes itself (`divergence.rs`).
+            allow_log_reversion: Some(true),
+            // A restarted leader would continue in the same term, and overwrite entries that a majority had synced before it did.
+            enable_leader_restore: Some(mutant::is("leads-on-after-a-restart")),
+            ..Config::default()
+        };
+        config.validate().map(Arc::new)
+    }
+}

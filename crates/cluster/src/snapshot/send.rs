@@ -1,0 +1,79 @@
+//! `Recipient`: the calls by which a node is sent a copy, each with a time limit, and the backoff after a failure.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use kvstore_types::encoding::Writer as _;
+
+use super::{copy::Copy, inbox::PIECE_WAIT_MAX};
+use crate::transport::{
+    messages::SNAPSHOT_PIECE,
+    peers::{Peers, Purpose},
+};
+
+const PIECE_BYTES: usize = 1 << 20;
+/// The slowest disk that is waited for while it syncs and verifies a copy.
+const VERIFIED_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// The pause after a failure doubles from the first to the second.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(8));
+/// Of failures in a row, each one in so many is logged.
+const LOG_EVERY: u32 = 8;
+
+/// A node that needs a copy.
+pub(crate) struct Recipient<'a> {
+    pub(crate) peers: &'a Peers,
+    pub(crate) id: u64,
+    pub(crate) url: &'a str,
+    /// Tries that failed in a row.
+    pub(crate) failures: &'a mut u32,
+}
+
+impl Recipient<'_> {
+    /// Calls the node, which has to read so many bytes before it answers.
+    pub(super) async fn call(&self, kind: u8, body: Bytes, bytes: u64) -> io::Result<Bytes> {
+        let limit = PIECE_WAIT_MAX + Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND_MIN);
+        tokio::time::timeout(limit, self.peers.call(self.id, self.url, Purpose::Snapshots, kind, body)).await?.map_err(io::Error::other)
+    }
+
+    /// Finds out whether the node is there.
+    pub(super) async fn reach(&self) -> io::Result<()> {
+        tokio::time::timeout(PIECE_WAIT_MAX, self.peers.poll(self.id, self.url)).await?.map(drop).map_err(io::Error::other)
+    }
+
+    pub(super) async fn send_files(&self, copy: &Copy) -> io::Result<()> {
+        for file in fs::read_dir(&copy.path)? {
+            let file = file?;
+            let (mut from, mut offset) = (File::open(file.path())?, 0);
+            loop {
+                let mut piece = Vec::with_capacity(PIECE_BYTES + 256);
+                piece.put_bytes(copy.session().as_bytes());
+                piece.put_bytes(file.file_name().to_string_lossy().as_bytes());
+                piece.put_varint(offset);
+                let read = tokio::task::block_in_place(|| from.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut piece))?;
+                // An empty file is a file too.
+                if read > 0 || offset == 0 {
+                    self.call(SNAPSHOT_PIECE, piece.into(), 0).await?;
+                }
+                offset += read as u64;
+                if read < PIECE_BYTES {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Logs a failure, and waits before the next try.
+    pub(super) async fn back_off(&mut self, error: &io::Error) {
+        if self.failures.is_multiple_of(LOG_EVERY) {
+            tracing::warn!(node = self.url, %error, "a copy for another node failed; it is tried again");
+        }
+        let pause = BACKOFF.0.saturating_mul(2_u32.saturating_pow(*self.failures)).min(BACKOFF.1);
+        *self.failures = self.failures.saturating_add(1);
+        tokio::time::sleep(pause).await;
+    }
+}

@@ -1,0 +1,331 @@
+//! `ClusterStore`: a Store over a `Member`.
+
+use std::{io, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use kvstore_embedded::{
+    EmbeddedConfig,
+    replication::{CLOSE_MS_MAX, Reads, Replica},
+};
+use kvstore_storage::{
+    ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, Held, MembershipChange, Reason, Status, Store, StoreError,
+};
+use kvstore_types::{
+    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Revision, Timestamp, WriteBatch,
+};
+use tokio::{runtime::Runtime, sync::watch, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    begin::catch_up,
+    clock::ClusterClock,
+    health::monitor::describe_metrics,
+    member::{ListenerProblem, Member},
+    membership::{exclusion::Exclusion, log_ends::LogEnds},
+    raft::{
+        intake::Intake,
+        leader::Leader,
+        quorum_log::QuorumLog,
+        state_machine::{Raft, StateMachine},
+        timing::Timing,
+    },
+    snapshot::Snapshots,
+    transport::{
+        handshake::Secrets,
+        link::BoxStream,
+        network::Network,
+        peers::{Connect, Peers},
+    },
+};
+
+/// The last answers to other nodes need so long.
+const LAST_ANSWERS: Duration = Duration::from_millis(100);
+
+/// Takes connections of other nodes.
+pub type Accept = Arc<dyn Fn(BoxStream) + Send + Sync>;
+
+/// How a node is a part of its cluster.
+#[derive(Clone)]
+pub struct Membership {
+    /// The URLs of all nodes that are to form it, this one included.
+    pub nodes: Vec<String>,
+    /// What all of them know, and nobody else.
+    pub secret: String,
+    /// A second secret that other nodes may have, while it is rotated.
+    pub secret_also: Option<String>,
+    /// Why this node must not form a new cluster, if it must not. It may still join one.
+    pub objection: Option<String>,
+    /// For faults that the other nodes can't see, since their connections outlast them: an expired certificate.
+    pub listener_problem: Option<ListenerProblem>,
+    /// The way to the others.
+    pub connect: Connect,
+}
+
+pub(crate) struct ClusterStore<E: Replica> {
+    member: Arc<Member<E>>,
+    /// Raft and the links that it uses: requests must not keep it from sending heartbeats.
+    runtime: Option<Runtime>,
+}
+
+impl<E: Replica> ClusterStore<E> {
+    /// Starts the node's part in the cluster.
+    pub(crate) fn start(
+        id: u64,
+        (engine, log): (Arc<E>, Arc<QuorumLog>),
+        config: &EmbeddedConfig,
+        membership: Membership,
+        clock: Arc<dyn Clock>,
+        timing: Timing,
+    ) -> io::Result<(Arc<Self>, Accept)> {
+        let (raft_log, log_ends) = (log.raft_log.clone(), Arc::new(LogEnds::open(&config.data_dir)));
+        let Membership { nodes, secret, secret_also, objection, listener_problem, connect } = membership;
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("raft").enable_all().build()?;
+        let peers = Arc::new(Peers::new(id, Secrets::new(&secret, secret_also.as_deref()), connect, timing.connect()));
+        let state =
+            StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&log.feed), Arc::clone(&log.proposals)).map_err(io::Error::other)?;
+        // The library would read 64 entries at once, however large they are.
+        catch_up(&*engine, &raft_log, &state, raft_log.committed_end()).map_err(io::Error::other)?;
+        let snapshots = Snapshots::new(Arc::clone(&engine) as _);
+        let network =
+            Network { peers: Arc::clone(&peers), snapshots: snapshots.clone(), log: raft_log.clone(), log_ends: Arc::clone(&log_ends) };
+        let made = Raft::new(id, timing.raft_config().map_err(io::Error::other)?, network, raft_log, state.clone());
+        // This may be a thread of another runtime, which must not wait for this one by itself.
+        let raft = std::thread::scope(|scope| scope.spawn(|| runtime.block_on(made)).join());
+        let raft = raft.map_err(|_| io::Error::other("Raft panicked"))?.map_err(io::Error::other)?;
+        log.connect(raft.clone(), runtime.handle().clone());
+        let member = Arc::new(Member {
+            id,
+            reads: Reads::start(Arc::clone(&engine))?,
+            intake: Intake::new(raft.clone(), log.raft_log.clone(), state.applied()),
+            engine,
+            raft,
+            log,
+            state,
+            peers,
+            snapshots,
+            contacts: Default::default(),
+            exclusion: Exclusion::open(&config.data_dir, id),
+            log_ends,
+            read_rounds: Default::default(),
+            timing,
+            awaited: Default::default(),
+            checked_leader: Default::default(),
+            changing_voters: Default::default(),
+            quorum_shortage: Default::default(),
+            clock: ClusterClock::new(clock),
+            budget: config.budget.clone(),
+            changes_kept: config.changes_kept,
+            leader: watch::Sender::new(Leader::None),
+            writer: watch::Sender::new(None),
+            stopping: CancellationToken::new(),
+            nodes,
+            listener_problem,
+        });
+        member.peers.endpoint.handler.get_or_init(|| Arc::downgrade(&member) as _);
+        describe_metrics();
+        let handle = runtime.handle().clone();
+        let _enter = handle.enter();
+        // It ends its writer itself when the node stops.
+        tokio::spawn(Arc::clone(&member).lead(config.reclaim_every));
+        member.spawn(Member::follow_leader);
+        member.spawn(Member::run_election_timer);
+        member.spawn(Member::transfer_when_impaired);
+        member.spawn(|member| member.form(objection));
+        member.spawn(Member::grow);
+        member.spawn(Member::watch_members);
+        member.spawn(Member::keep_links);
+        member.spawn(Member::upkeep);
+        member.spawn(Member::run_read_rounds);
+        let (peers, handle) = (Arc::clone(&member.peers), handle.clone());
+        let accept: Accept = Arc::new(move |stream| drop(handle.spawn(Arc::clone(&peers).accept(stream))));
+        Ok((Arc::new(Self { member, runtime: Some(runtime) }), accept))
+    }
+
+    /// The time that expiry follows: that of the last entry, on which all nodes agree.
+    fn now(&self) -> Timestamp {
+        self.member.engine.position().stamp
+    }
+
+    async fn settle(&self, consistency: Consistency) -> Result<Timestamp, StoreError> {
+        if consistency != Consistency::Stale {
+            self.member.pass_barrier().await?;
+        } else if self.member.exclusion.has_diverged() {
+            return Err(Reason::NodeDiverged.into());
+        }
+        Ok(self.now())
+    }
+}
+
+impl<E: Replica> Member<E> {
+    fn archive_role(&self) -> ArchiveRole {
+        // A former leader whose disk has stalled learns about its successor only from the polls.
+        let was_succeeded =
+            self.contacts.last_round().iter().any(|other| other.node.time.is_some() && other.node.term >= self.log.raft_log.term());
+        let follows = was_succeeded || matches!(*self.leader.borrow(), Leader::There { .. });
+        match self.own_writer() {
+            Some(_) => ArchiveRole::Leader,
+            None if self.exclusion.refusal().is_some() || follows && !self.stopping.is_cancelled() => ArchiveRole::Follower,
+            None => ArchiveRole::Unknown,
+        }
+    }
+}
+
+#[async_trait]
+impl<E: Replica> Store for ClusterStore<E> {
+    async fn read(&self, key: &Key, projection: Projection, consistency: Consistency) -> Result<Option<Entry>, StoreError> {
+        // Without its tokens, a diverged node could not serve the metrics that carry its alarm.
+        let is_exempt = consistency == Consistency::Stale && key.is_of_access_document();
+        let now = if is_exempt { self.now() } else { self.settle(consistency).await? };
+        self.member.reads.read(key, projection, now).await
+    }
+
+    async fn read_many(&self, keys: &[Key], consistency: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+        let now = self.settle(consistency).await?;
+        self.member.reads.read_many(keys, now).await
+    }
+
+    async fn read_each(
+        &self,
+        keys: &[&str],
+        consistency: Consistency,
+        show: &mut kvstore_storage::ShowValue<'_>,
+    ) -> Result<(), StoreError> {
+        self.settle(consistency).await?;
+        self.member.reads.read_each(keys, || self.now(), show).await
+    }
+
+    fn time(&self) -> Option<Timestamp> {
+        Some(self.member.clock.now().unwrap_or_else(|| self.member.clock.machine.now()).max(self.now()))
+    }
+
+    async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError> {
+        let now = self.settle(consistency).await?;
+        self.member.reads.read_range(scan, now).await
+    }
+
+    async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
+        self.member.write(batch).await
+    }
+
+    async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
+        self.member.pass_barrier().await?;
+        self.member.reads.checkpoint().await
+    }
+
+    fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
+        let member = Arc::downgrade(&self.member);
+        let role = move || member.upgrade().map_or(ArchiveRole::Unknown, |member| member.archive_role());
+        Arc::clone(&self.member.engine).archive_source(Box::new(role))
+    }
+
+    async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+        self.member.restore(batch).await
+    }
+
+    async fn change_members(&self, change: MembershipChange) -> Result<(), StoreError> {
+        self.member.change_members(&change).await
+    }
+
+    fn changes_end(&self) -> Result<FeedCursor, StoreError> {
+        let end = self.member.log.feed.end();
+        // Without a cluster there is no history that a cursor could belong to.
+        self.member.exclusion.refusal().or((end.store == 0).then_some(Reason::NoLeader)).map_or(Ok(end), |reason| Err(reason.into()))
+    }
+
+    async fn read_changes(&self, query: FeedQuery, wait: Duration) -> Result<Held<FeedPage>, StoreError> {
+        // The place may come from a node that is ahead of this one.
+        if query.after.record > self.member.log.feed.end().record {
+            self.member.pass_barrier().await?;
+        }
+        tokio::select! {
+            biased;
+            reason = self.member.exclusion.refused() => Err(reason.into()),
+            page = self.member.reads.changes(query, wait) => page,
+        }
+    }
+
+    fn applied_revision(&self) -> Revision {
+        self.member.engine.position().revision
+    }
+
+    fn identity(&self) -> Option<String> {
+        self.member.engine.identity()
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { store_wide_order: true, common_snapshot: true }
+    }
+
+    fn status(&self) -> Status {
+        let (engine, (state, problem)) = (&self.member.engine, self.member.condition());
+        let disk = engine.disk();
+        Status {
+            backend: engine.name(),
+            state,
+            problem,
+            applied: self.applied_revision(),
+            disk_free_bytes: disk.map(|disk| disk.free_bytes),
+            disk_used_bytes: disk.map(|disk| disk.used_bytes),
+            cache: None,
+            cluster: Some(self.member.cluster_status()),
+        }
+    }
+
+    async fn probe(&self) -> Result<Duration, StoreError> {
+        self.member.reads.probe().await
+    }
+
+    async fn shutdown(&self) -> Result<(), StoreError> {
+        let member = &self.member;
+        member.stopping.cancel();
+        let writer = member.writer.borrow().clone();
+        let finished = match writer {
+            Some(writer) => writer.stop().await,
+            None => Ok(()),
+        };
+        member.note_log_ends(std::iter::empty());
+        member.hand_over().await;
+        // Writes that other nodes sent here are done, and their answers on the way: without them the clients are told "unknown".
+        tokio::time::sleep(LAST_ANSWERS).await;
+        member.peers.endpoint.hang_up.cancel();
+        member.log.stop();
+        member.engine.stop_waiting();
+        member.log.feed.close();
+        finished?;
+        // It says how it ended to those who wait for it.
+        let _ = timeout(Duration::from_millis(CLOSE_MS_MAX), member.raft.shutdown()).await;
+        let member = Arc::clone(member);
+        let flush = tokio::task::spawn_blocking(move || {
+            member.log_ends.save();
+            member.engine.flush()
+        });
+        match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
+            Ok(Ok(flushed)) => flushed.map_err(|error| Reason::StoreFailed.caused_by(error)),
+            Ok(Err(panicked)) => Err(Reason::StoreFailed.caused_by(panicked)),
+            Err(_) => Err(Reason::StoreFailed.caused_by("the last flush does not end")),
+        }
+    }
+
+    async fn failed(&self) -> String {
+        // The state machine owns the sender, so the wait ends only with a failure.
+        let mut failure = self.member.state.failure();
+        failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()).unwrap_or_default()
+    }
+
+    fn can_be_reopened(&self) -> bool {
+        self.member.engine.is_stuck()
+    }
+}
+
+impl<E: Replica> Drop for ClusterStore<E> {
+    fn drop(&mut self) {
+        self.member.stopping.cancel();
+        self.member.peers.endpoint.hang_up.cancel();
+        self.member.log.stop();
+        self.member.engine.stop_waiting();
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}

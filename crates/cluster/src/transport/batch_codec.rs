@@ -1,0 +1,310 @@
+//! Writes on their way to the leader, and its answers on their way back.
+
+use bytes::Bytes;
+use kvstore_storage::{Reason, RefusalClass, StoreError};
+use kvstore_types::{
+    Applied, Condition, DecodeError, FailedCondition, IdempotencyKey, Item, ItemOutcome, Kind, Mutation, Outcome, RequestHash,
+    RestoreBatch, RestoreItem, RestoreOutcome, Revision, Ttl, UnfitItem, WriteBatch,
+    encoding::{Reader as _, Writer as _},
+};
+
+use super::parts_codec::{
+    Body, Decoded, put_optional_header, put_patch, put_unfit, put_value, take_optional_header, take_patch, take_ttl, take_unfit,
+};
+
+/// What a node says to a write that it was sent.
+pub(crate) enum Answer<T> {
+    /// It does not lead, and has done nothing.
+    NotLeading,
+    Done(Result<T, StoreError>),
+}
+
+const NOT_LEADING: u8 = 0;
+const DONE: u8 = 1;
+const REFUSED: u8 = 2;
+
+pub(crate) fn encode_batch(batch: &WriteBatch) -> Bytes {
+    let mut out = Vec::with_capacity(batch.weight() + 64);
+    match batch.idempotency() {
+        None => out.push(0),
+        Some((key, hash)) => {
+            out.push(1);
+            out.put_bytes(key.as_str().as_bytes());
+            out.extend_from_slice(&hash.0);
+        }
+    }
+    out.put_varint(batch.items().len() as u64);
+    for Item { key, mutation, condition } in batch.items() {
+        out.put_bytes(key.as_bytes());
+        match condition {
+            None => out.push(0),
+            Some(Condition::Revision(revision)) => {
+                out.push(1);
+                out.put_varint(revision.0);
+            }
+            Some(Condition::Present) => out.push(2),
+            Some(Condition::Absent) => out.push(3),
+            Some(Condition::UnmodifiedSince(time)) => {
+                out.push(4);
+                out.put_time(*time);
+            }
+        }
+        match mutation {
+            Mutation::Put { value, ttl } => {
+                out.push(0);
+                out.put_varint(ttl.map_or(0, Ttl::code));
+                put_value(&mut out, value);
+            }
+            Mutation::Update { value } => {
+                out.push(1);
+                put_value(&mut out, value);
+            }
+            Mutation::Delete => out.push(2),
+            Mutation::Check => out.push(3),
+            Mutation::Patch(patch) => {
+                out.push(4);
+                put_patch(&mut out, patch);
+            }
+        }
+    }
+    out.into()
+}
+
+pub(crate) fn decode_batch(body: &Bytes) -> Decoded<WriteBatch> {
+    let body = &mut Body::new(body);
+    let request = match body.tag()? {
+        0 => None,
+        _ => {
+            let key = IdempotencyKey::new(body.text()?).map_err(|_| DecodeError::OutOfRange)?;
+            Some((key, RequestHash(body.rest.take_array()?)))
+        }
+    };
+    let items = body.list(|body| {
+        let key = body.key()?;
+        let condition = match body.tag()? {
+            0 => None,
+            1 => Some(Condition::Revision(Revision(body.number()?))),
+            2 => Some(Condition::Present),
+            3 => Some(Condition::Absent),
+            4 => Some(Condition::UnmodifiedSince(body.rest.take_time()?)),
+            _ => return Err(DecodeError::OutOfRange),
+        };
+        let mutation = match body.tag()? {
+            0 => Mutation::Put { ttl: take_ttl(body)?, value: body.value()? },
+            1 => Mutation::Update { value: body.value()? },
+            2 => Mutation::Delete,
+            3 => Mutation::Check,
+            4 => Mutation::Patch(take_patch(body)?),
+            _ => return Err(DecodeError::OutOfRange),
+        };
+        Ok(Item { key, mutation, condition })
+    })?;
+    let made = |key| WriteBatch::new(items, key).map_err(|_| DecodeError::OutOfRange);
+    match request {
+        None => made(None),
+        Some((key, hash)) => Ok(made(Some(key))?.for_request(hash)),
+    }
+}
+
+pub(crate) fn encode_restore(batch: &RestoreBatch) -> Bytes {
+    let mut out = Vec::with_capacity(batch.weight() + 64);
+    out.put_varint(batch.expected().0);
+    out.put_varint(batch.items().len() as u64);
+    for RestoreItem { key, header, value } in batch.items() {
+        out.put_bytes(key.as_bytes());
+        header.encode(&mut out);
+        put_value(&mut out, value);
+    }
+    out.into()
+}
+
+pub(crate) fn decode_restore(body: &Bytes) -> Decoded<RestoreBatch> {
+    let body = &mut Body::new(body);
+    let expected = Revision(body.number()?);
+    let items = body.list(|body| Ok(RestoreItem { key: body.key()?, header: body.header()?, value: body.value()? }))?;
+    RestoreBatch::new(expected, items).map_err(|_| DecodeError::OutOfRange)
+}
+
+fn put_failed(out: &mut Vec<u8>, failed: &[FailedCondition]) {
+    out.put_varint(failed.len() as u64);
+    for FailedCondition { index, current } in failed {
+        out.put_varint(*index as u64);
+        put_optional_header(out, current.as_ref());
+    }
+}
+
+fn take_failed(body: &mut Body<'_>) -> Decoded<Vec<FailedCondition>> {
+    body.list(|body| Ok(FailedCondition { index: body.size()?, current: take_optional_header(body)? }))
+}
+
+/// An outcome that can be sent.
+pub(crate) trait Sent: Sized {
+    fn encode(&self, out: &mut Vec<u8>);
+    fn decode(body: &mut Body<'_>) -> Decoded<Self>;
+}
+
+impl Sent for Outcome {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Applied(Applied { revision, stamp, items, values, replayed }) => {
+                out.push(if *replayed { 1 } else { 0 });
+                out.put_varint(revision.0);
+                out.put_time(*stamp);
+                out.put_varint(items.len() as u64);
+                for ItemOutcome { kind, header } in items {
+                    out.push(kind.as_byte());
+                    put_optional_header(out, header.as_ref());
+                }
+                out.put_varint(values.len() as u64);
+                for (index, value) in values {
+                    out.put_varint(*index as u64);
+                    put_value(out, value);
+                }
+            }
+            Self::Unchanged => out.push(2),
+            Self::ConditionFailed(failed) => {
+                out.push(3);
+                put_failed(out, failed);
+            }
+            Self::IdempotencyMismatch => out.push(4),
+            Self::Unfit(items) => {
+                out.push(5);
+                out.put_varint(items.len() as u64);
+                for UnfitItem { index, reason } in items {
+                    out.put_varint(*index as u64);
+                    put_unfit(out, *reason);
+                }
+            }
+        }
+    }
+
+    fn decode(body: &mut Body<'_>) -> Decoded<Self> {
+        match body.tag()? {
+            tag @ (0 | 1) => {
+                let (revision, stamp) = (Revision(body.number()?), body.rest.take_time()?);
+                let items = body.list(|body| {
+                    let kind = Kind::from_byte(body.tag()?).ok_or(DecodeError::OutOfRange)?;
+                    Ok(ItemOutcome { kind, header: take_optional_header(body)? })
+                })?;
+                let values = body.list(|body| Ok((body.size()?, body.value()?)))?;
+                Ok(Self::Applied(Applied { revision, stamp, items, values, replayed: tag == 1 }))
+            }
+            2 => Ok(Self::Unchanged),
+            3 => Ok(Self::ConditionFailed(take_failed(body)?)),
+            4 => Ok(Self::IdempotencyMismatch),
+            5 => Ok(Self::Unfit(body.list(|body| Ok(UnfitItem { index: body.size()?, reason: take_unfit(body)? }))?)),
+            _ => Err(DecodeError::OutOfRange),
+        }
+    }
+}
+
+impl Sent for RestoreOutcome {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Restored { applied } => {
+                out.push(0);
+                out.put_varint(applied.0);
+            }
+            Self::Moved { applied } => {
+                out.push(1);
+                out.put_varint(applied.0);
+            }
+            Self::Occupied(failed) => {
+                out.push(2);
+                put_failed(out, failed);
+            }
+            Self::Ahead(places) => {
+                out.push(3);
+                out.put_varint(places.len() as u64);
+                places.iter().for_each(|place| out.put_varint(*place as u64));
+            }
+        }
+    }
+
+    fn decode(body: &mut Body<'_>) -> Decoded<Self> {
+        match body.tag()? {
+            0 => Ok(Self::Restored { applied: Revision(body.number()?) }),
+            1 => Ok(Self::Moved { applied: Revision(body.number()?) }),
+            2 => Ok(Self::Occupied(take_failed(body)?)),
+            3 => Ok(Self::Ahead(body.list(Body::size)?)),
+            _ => Err(DecodeError::OutOfRange),
+        }
+    }
+}
+
+/// `applied`: how many entries the leader has applied with it.
+pub(crate) fn encode_answer<T: Sent>(answer: &Answer<T>, applied: u64) -> Bytes {
+    let mut out = Vec::with_capacity(128);
+    out.extend_from_slice(&applied.to_le_bytes());
+    match answer {
+        Answer::NotLeading => out.push(NOT_LEADING),
+        Answer::Done(Ok(outcome)) => {
+            out.push(DONE);
+            outcome.encode(&mut out);
+        }
+        Answer::Done(Err(error)) => {
+            out.push(REFUSED);
+            put_error(&mut out, error);
+        }
+    }
+    out.into()
+}
+
+pub(crate) fn decode_answer<T: Sent>(body: &Bytes) -> Decoded<(Answer<T>, u64)> {
+    let mut body = Body::new(body);
+    let applied = u64::from_le_bytes(body.rest.take_array()?);
+    let answer = match body.tag()? {
+        NOT_LEADING => Answer::NotLeading,
+        DONE => Answer::Done(Ok(T::decode(&mut body)?)),
+        REFUSED => Answer::Done(Err(take_error(&mut body)?)),
+        _ => return Err(DecodeError::OutOfRange),
+    };
+    Ok((answer, applied))
+}
+
+/// An error is a tag, a number, a text and, of a refusal, its reason's word. A node that does not know the word goes by the tag.
+fn put_error(out: &mut Vec<u8>, error: &StoreError) {
+    let (tag, number, text, word) = match error {
+        StoreError::Refused(refusal) | StoreError::Unknown(refusal) => {
+            let tag = match refusal.class {
+                RefusalClass::OutcomeUnknown => 0,
+                RefusalClass::RateLimited | RefusalClass::Overloaded => 1,
+                RefusalClass::Unavailable if refusal.reason == Reason::DataDamaged => 7,
+                RefusalClass::Unavailable => 2,
+                RefusalClass::NoSpace => 6,
+            };
+            (tag, 0, refusal.cause.as_deref().unwrap_or_default(), refusal.reason.word())
+        }
+        StoreError::Damaged(what) => (8, 0, what.as_str(), ""),
+        StoreError::Read(reason) => (9, 0, reason.as_str(), ""),
+        StoreError::TooLarge { limit } => (10, *limit, "", ""),
+        StoreError::Checkpoint(_) | StoreError::Members(_) | StoreError::Purged | StoreError::NotSupported(_) => {
+            (0, 0, "the leader answered something else", Reason::StoreFailed.word())
+        }
+    };
+    out.push(tag);
+    out.put_varint(number);
+    out.put_bytes(text.as_bytes());
+    out.put_bytes(word.as_bytes());
+}
+
+fn take_error(body: &mut Body<'_>) -> Decoded<StoreError> {
+    let (tag, number) = (body.tag()?, body.number()?);
+    let cause = body.text()?.to_owned();
+    let word = body.text()?;
+    let reason = Reason::ALL.iter().copied().find(|reason| reason.word() == word).unwrap_or(Reason::Unspecified);
+    Ok(match tag {
+        0 => reason.outcome_unknown(cause),
+        1 | 2 if cause.is_empty() => reason.into(),
+        1 | 2 => reason.caused_by(cause),
+        6 => Reason::DiskFull.caused_by(cause),
+        7 => Reason::DataDamaged.into(),
+        8 => StoreError::Damaged(cause),
+        9 => StoreError::Read(cause),
+        10 => StoreError::TooLarge { limit: number },
+        _ => return Err(DecodeError::OutOfRange),
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,132 @@
+//! The kinds of messages between nodes, and the encoding of Raft's own.
+//!
+//! Nodes of two versions share a cluster during an upgrade. A message may grow at its end, where older nodes stop reading. Any other change
+//! needs a new kind, which may be sent only to nodes that report a high enough version in their introduction.
+
+use bytes::Bytes;
+use kvstore_types::{
+    DecodeError,
+    encoding::{Reader as _, Writer as _},
+};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+
+use crate::raft::{
+    codec::{self, EncodedEntry, encoded, put_log_id, put_vote, take_cast_vote, take_log_id},
+    raft_types::{LogId, Types},
+};
+
+/// The message version of this node. It works with version 2, but not with version 1.
+pub(crate) const VERSION: u64 = 3;
+
+// A response has the kind of its request, or `FAILED`.
+pub(crate) const FAILED: u8 = 1;
+pub(crate) const APPEND: u8 = 2;
+pub(crate) const VOTE: u8 = 3;
+pub(crate) const PRE_VOTE: u8 = 4;
+pub(crate) const TRANSFER: u8 = 5;
+pub(crate) const SNAPSHOT_PIECE: u8 = 6;
+pub(crate) const SNAPSHOT_END: u8 = 7;
+pub(crate) const SNAPSHOT_OFFER: u8 = 8;
+pub(crate) const WRITE: u8 = 16;
+pub(crate) const RESTORE: u8 = 17;
+pub(crate) const READ_INDEX: u8 = 18;
+pub(crate) const WHO: u8 = 19;
+pub(crate) const CHANGE_MEMBERS: u8 = 20;
+pub(crate) const HOLDS_ENTRY: u8 = 22;
+// Version 2 sends these two in place of `CHANGE_MEMBERS` and `WRITE` for some requests.
+pub(crate) const LEAD: u8 = 21;
+pub(crate) const TIMED_WRITE: u8 = 23;
+
+/// `known_end` is the recipient's log end as the sender knows it (`log_ends.rs`). It comes last, because version 2 does not send it.
+pub(crate) fn encode_append(request: &AppendEntriesRequest<Types>, known_end: Option<LogId>) -> Bytes {
+    let mut heads = Vec::with_capacity(256);
+    put_vote(&mut heads, Some(&request.vote));
+    put_log_id(&mut heads, request.prev_log_id.as_ref());
+    put_log_id(&mut heads, request.leader_commit.as_ref());
+    heads.put_varint(request.entries.len() as u64);
+    request.entries.iter().for_each(|entry| codec::put_entry(&mut heads, entry));
+    put_log_id(&mut heads, known_end.as_ref());
+    let values = request.entries.iter().flat_map(codec::values);
+    let mut out = Vec::with_capacity(heads.len() + 8 + values.clone().map(Bytes::len).sum::<usize>());
+    out.put_bytes(&heads);
+    values.for_each(|value| out.extend_from_slice(value));
+    out.into()
+}
+
+pub(crate) fn decode_append(body: &Bytes) -> Result<(AppendEntriesRequest<Types>, Option<LogId>), DecodeError> {
+    let mut rest = &body[..];
+    let heads = &mut rest.take_bytes()?;
+    let mut values = body.slice_ref(rest);
+    let vote = take_cast_vote(heads)?;
+    let (prev_log_id, leader_commit) = (take_log_id(heads)?, take_log_id(heads)?);
+    let first = prev_log_id.map_or(0, |id| id.index + 1);
+    let count = heads.take_varint()?;
+    let entries = (first..first.saturating_add(count)).map(|index| EncodedEntry::take(heads, index)?.decode(&mut values));
+    Ok((
+        AppendEntriesRequest { vote, prev_log_id, entries: entries.collect::<Result<_, _>>()?, leader_commit },
+        take_log_id(heads).ok().flatten(),
+    ))
+}
+
+pub(crate) fn encode_appended(answer: &AppendEntriesResponse<Types>) -> Bytes {
+    encoded(|out| match answer {
+        AppendEntriesResponse::Success => out.push(0),
+        AppendEntriesResponse::PartialSuccess(id) => {
+            out.push(1);
+            put_log_id(out, id.as_ref());
+        }
+        AppendEntriesResponse::Conflict => out.push(2),
+        AppendEntriesResponse::HigherVote(vote) => {
+            out.push(3);
+            put_vote(out, Some(vote));
+        }
+    })
+}
+
+pub(crate) fn decode_appended(mut body: &[u8]) -> Result<AppendEntriesResponse<Types>, DecodeError> {
+    match body.take_u8()? {
+        0 => Ok(AppendEntriesResponse::Success),
+        1 => Ok(AppendEntriesResponse::PartialSuccess(take_log_id(&mut body)?)),
+        2 => Ok(AppendEntriesResponse::Conflict),
+        3 => Ok(AppendEntriesResponse::HigherVote(take_cast_vote(&mut body)?)),
+        _ => Err(DecodeError::OutOfRange),
+    }
+}
+
+pub(crate) fn encode_vote(request: &VoteRequest<Types>, known_end: Option<LogId>) -> Bytes {
+    encoded(|out| {
+        put_vote(out, Some(&request.vote));
+        put_log_id(out, request.last_log_id.as_ref());
+        out.push(u8::from(request.leadership_transfer));
+        put_log_id(out, known_end.as_ref());
+    })
+}
+
+pub(crate) fn decode_vote(mut body: &[u8]) -> Result<(VoteRequest<Types>, Option<LogId>), DecodeError> {
+    let (vote, last_log_id) = (take_cast_vote(&mut body)?, take_log_id(&mut body)?);
+    Ok((VoteRequest { vote, last_log_id, leadership_transfer: body.take_u8()? != 0 }, take_log_id(&mut body).ok().flatten()))
+}
+
+pub(crate) fn encode_voted(answer: &VoteResponse<Types>) -> Bytes {
+    encoded(|out| {
+        put_vote(out, Some(&answer.vote));
+        put_log_id(out, answer.last_log_id.as_ref());
+        out.push(u8::from(answer.vote_granted));
+    })
+}
+
+pub(crate) fn decode_voted(mut body: &[u8]) -> Result<VoteResponse<Types>, DecodeError> {
+    Ok(VoteResponse { vote: take_cast_vote(&mut body)?, last_log_id: take_log_id(&mut body)?, vote_granted: body.take_u8()? != 0 })
+}
+
+pub(crate) fn encode_transfer(request: &TransferLeaderRequest<Types>) -> Bytes {
+    encoded(|out| {
+        put_vote(out, Some(request.from_leader()));
+        out.put_varint(*request.to_node_id());
+        put_log_id(out, request.last_log_id());
+    })
+}
+
+pub(crate) fn decode_transfer(mut body: &[u8]) -> Result<TransferLeaderRequest<Types>, DecodeError> {
+    Ok(TransferLeaderRequest::new(take_cast_vote(&mut body)?, body.take_varint()?, take_log_id(&mut body)?))
+}

@@ -1,0 +1,146 @@
+//! Raft's calls to other nodes, over links.
+
+use std::{future::Future, sync::Arc};
+
+use bytes::Bytes;
+use kvstore_embedded::replication::mutant;
+use kvstore_types::DecodeError;
+use openraft::{
+    BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
+    errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
+    network::RPCOption,
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+        VoteResponse,
+    },
+};
+use tokio::time::timeout;
+
+use super::{
+    link::CallError,
+    messages::{self, APPEND, PRE_VOTE, TRANSFER, VOTE},
+    peers::{Peers, Purpose},
+};
+use crate::{
+    membership::log_ends::LogEnds,
+    raft::{
+        raft_log::RaftLog,
+        raft_types::{Types, Vote},
+    },
+    snapshot::{Recipient, Snapshot, SnapshotData, Snapshots},
+};
+
+/// Makes connections for Raft.
+#[derive(Clone)]
+pub(crate) struct Network {
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) log: RaftLog,
+    pub(crate) log_ends: Arc<LogEnds>,
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Connection;
+
+    async fn new_client(&mut self, id: u64, node: &BasicNode) -> Connection {
+        Connection { network: self.clone(), failed_copies: 0, id, url: node.addr.clone() }
+    }
+}
+
+/// The way to one node.
+pub(crate) struct Connection {
+    network: Network,
+    /// Tries to send the node a copy that failed in a row.
+    failed_copies: u32,
+    id: u64,
+    url: String,
+}
+
+fn failed(error: CallError) -> RPCError<Types> {
+    match error {
+        CallError::Rejected(_) => RPCError::Network(NetworkError::new(&error)),
+        CallError::NotSent(_) | CallError::Lost => RPCError::Unreachable(Unreachable::new(&error)),
+    }
+}
+
+fn garbled(error: DecodeError) -> RPCError<Types> {
+    RPCError::Network(NetworkError::new(&error))
+}
+
+impl Connection {
+    /// Sends a small request. Raft enforces the timeouts of these itself.
+    async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, RPCError<Types>> {
+        self.network.peers.call(self.id, &self.url, Purpose::Control, kind, body).await.map_err(failed)
+    }
+
+    async fn request_vote(&self, kind: u8, request: &VoteRequest<Types>) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let body = messages::encode_vote(request, self.network.log_ends.of(self.id));
+        messages::decode_voted(&self.call(kind, body).await?).map_err(garbled)
+    }
+}
+
+impl RaftNetworkV2<Types> for Connection {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let Network { peers, log, log_ends, .. } = &self.network;
+        // The library reads the commit index after it has checked its term, so it may be that of a later one.
+        if log.term() > request.vote.leader_id.term {
+            return Err(failed(CallError::NotSent("this node's term is over".into())));
+        }
+        let body = messages::encode_append(&request, log_ends.of(self.id));
+        let answer = if request.entries.is_empty() || mutant::is("appends-within-a-heartbeat") {
+            timeout(option.hard_ttl(), self.call(APPEND, body)).await.map_err(|_| failed(CallError::Lost))??
+        } else {
+            // A node that is gone is found out by its silence. Raft purges nothing that a call under way may need, so that has to end.
+            tokio::select! {
+                biased;
+                () = log.followers().given_up(request.prev_log_id) => return Err(failed(CallError::Lost)),
+                answer = peers.call(self.id, &self.url, Purpose::Entries, APPEND, body) => answer.map_err(failed)?,
+            }
+        };
+        let answer = messages::decode_appended(&answer).map_err(garbled)?;
+        if matches!(answer, AppendEntriesResponse::Success) {
+            log.followers().accepted(self.id, &request);
+            log_ends.raise(self.id, request.entries.last().map(|last| last.log_id).or(request.prev_log_id).min(request.leader_commit));
+        }
+        Ok(answer)
+    }
+
+    async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.request_vote(VOTE, &request).await
+    }
+
+    async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.request_vote(PRE_VOTE, &request).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let Network { peers, snapshots, log, .. } = &self.network;
+        let to = Recipient { peers, id: self.id, url: &self.url, failures: &mut self.failed_copies };
+        tokio::select! {
+            sent = snapshots.send(vote, snapshot.meta.last_log_id, log, to) => {
+                sent.map(SnapshotResponse::new).map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))
+            }
+            closed = cancel => Err(StreamingError::Closed(closed)),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        self.call(TRANSFER, messages::encode_transfer(&request)).await.map(|_| Ok(()))
+    }
+}

@@ -1,0 +1,154 @@
+//! The parts of requests and answers between nodes: keys, values, headers, patches.
+
+use bytes::Bytes;
+use kvstore_types::{
+    DecodeError, Edit, Expiry, Header, Key, MediaType, Patch, Ttl, Unfit, Value,
+    encoding::{Reader as _, Writer as _},
+};
+
+use crate::raft::codec::text;
+
+pub(crate) type Decoded<T> = Result<T, DecodeError>;
+
+/// Bytes that are read from the front. Values stay slices of them.
+pub(crate) struct Body<'a> {
+    all: &'a Bytes,
+    pub(crate) rest: &'a [u8],
+}
+
+impl<'a> Body<'a> {
+    pub(crate) fn new(all: &'a Bytes) -> Self {
+        Self { all, rest: all }
+    }
+
+    pub(crate) fn text(&mut self) -> Decoded<&'a str> {
+        text(self.rest.take_bytes()?)
+    }
+
+    pub(crate) fn number(&mut self) -> Decoded<u64> {
+        self.rest.take_varint()
+    }
+
+    /// A number that counts or places something in memory.
+    pub(crate) fn size(&mut self) -> Decoded<usize> {
+        usize::try_from(self.number()?).map_err(|_| DecodeError::OutOfRange)
+    }
+
+    pub(crate) fn tag(&mut self) -> Decoded<u8> {
+        self.rest.take_u8()
+    }
+
+    pub(crate) fn key(&mut self) -> Decoded<Key> {
+        Key::from_stored(self.rest.take_bytes()?).map_err(|_| DecodeError::OutOfRange)
+    }
+
+    pub(crate) fn header(&mut self) -> Decoded<Header> {
+        Header::decode(&mut self.rest)
+    }
+
+    pub(crate) fn value(&mut self) -> Decoded<Value> {
+        let media_type = match self.text()? {
+            "" => None,
+            named => Some(MediaType::new(named).map_err(|_| DecodeError::OutOfRange)?),
+        };
+        Ok(Value::from_stored(self.all.slice_ref(self.rest.take_bytes()?), media_type))
+    }
+
+    pub(crate) fn list<T>(&mut self, mut take: impl FnMut(&mut Self) -> Decoded<T>) -> Decoded<Vec<T>> {
+        let count = self.number()?;
+        (0..count).map(|_| take(self)).collect()
+    }
+}
+
+pub(crate) fn put_value(out: &mut Vec<u8>, value: &Value) {
+    let (bytes, media_type) = (&value.bytes, &value.media_type);
+    out.put_bytes(media_type.as_ref().map_or("", MediaType::as_str).as_bytes());
+    out.put_bytes(bytes);
+}
+
+pub(crate) fn put_optional_header(out: &mut Vec<u8>, header: Option<&Header>) {
+    out.push(u8::from(header.is_some()));
+    if let Some(header) = header {
+        header.encode(out);
+    }
+}
+
+pub(crate) fn take_optional_header(body: &mut Body<'_>) -> Decoded<Option<Header>> {
+    if body.tag()? == 0 { Ok(None) } else { body.header().map(Some) }
+}
+
+/// A time to live, or none.
+pub(crate) fn take_ttl(body: &mut Body<'_>) -> Decoded<Option<Ttl>> {
+    let ttl = Some(body.number()?).filter(|ttl| *ttl > 0).map(Ttl::from_code).transpose();
+    ttl.map_err(|_| DecodeError::OutOfRange)
+}
+
+pub(crate) fn put_patch(out: &mut Vec<u8>, Patch { edit, expiry, value_bytes_max }: &Patch) {
+    match edit {
+        Edit::Keep => out.push(0),
+        Edit::Increment(by) => {
+            out.push(1);
+            out.extend_from_slice(&by.to_le_bytes());
+        }
+        Edit::Merge(patch) => {
+            out.push(2);
+            out.put_bytes(patch.as_bytes());
+        }
+        Edit::IncrementFor { by, initial_ttl } => {
+            out.push(3);
+            out.extend_from_slice(&by.to_le_bytes());
+            out.put_varint(initial_ttl.code());
+        }
+    }
+    match expiry {
+        Expiry::Keep => out.push(0),
+        Expiry::Set(ttl) => {
+            out.push(1);
+            out.put_varint(ttl.map_or(0, Ttl::code));
+        }
+    }
+    out.put_varint(*value_bytes_max as u64);
+}
+
+pub(crate) fn take_patch(body: &mut Body<'_>) -> Decoded<Patch> {
+    let edit = match body.tag()? {
+        0 => Edit::Keep,
+        1 => Edit::Increment(i64::from_le_bytes(body.rest.take_array()?)),
+        2 => Edit::Merge(body.text()?.to_owned()),
+        3 => Edit::IncrementFor {
+            by: i64::from_le_bytes(body.rest.take_array()?),
+            initial_ttl: take_ttl(body)?.ok_or(DecodeError::OutOfRange)?,
+        },
+        _ => return Err(DecodeError::OutOfRange),
+    };
+    let expiry = match body.tag()? {
+        0 => Expiry::Keep,
+        1 => Expiry::Set(take_ttl(body)?),
+        _ => return Err(DecodeError::OutOfRange),
+    };
+    Ok(Patch { edit, expiry, value_bytes_max: body.size()? })
+}
+
+pub(crate) fn put_unfit(out: &mut Vec<u8>, reason: Unfit) {
+    let (tag, bytes) = match reason {
+        Unfit::Absent => (0, 0),
+        Unfit::NotJson => (1, 0),
+        Unfit::NotInteger => (2, 0),
+        Unfit::SumTooLarge => (3, 0),
+        Unfit::TooLarge { bytes } => (4, bytes as u64),
+    };
+    out.push(tag);
+    out.put_varint(bytes);
+}
+
+pub(crate) fn take_unfit(body: &mut Body<'_>) -> Decoded<Unfit> {
+    let (tag, bytes) = (body.tag()?, body.size()?);
+    Ok(match tag {
+        0 => Unfit::Absent,
+        1 => Unfit::NotJson,
+        2 => Unfit::NotInteger,
+        3 => Unfit::SumTooLarge,
+        4 => Unfit::TooLarge { bytes },
+        _ => return Err(DecodeError::OutOfRange),
+    })
+}

@@ -1,0 +1,196 @@
+//! The connection pool towards the other nodes: a link for each purpose, dialled on demand. A call may also use a link that the other node
+//! dialled, so two nodes talk as long as either can connect to the other.
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use kvstore_embedded::replication::mutant;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::{
+    handshake::{self, Secrets},
+    link::{BoxStream, CallError, Endpoint, Link},
+    messages::WHO,
+};
+use crate::health::introduction::Introduction;
+
+/// Connects to the node at a URL.
+pub type Connect = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<BoxStream>> + Send + Sync>;
+
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// What a link is for. A large body on one holds up nothing on another. The numbers go over the wire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Purpose {
+    /// Votes, heartbeats and questions.
+    Control = 0,
+    Entries = 1,
+    Snapshots = 2,
+    /// Writes of clients.
+    Writes = 3,
+}
+
+/// A dialled link. The lock is held while it is dialled.
+type Slot = Arc<tokio::sync::Mutex<Option<Arc<Link>>>>;
+
+#[derive(Default)]
+struct Peer {
+    /// Where it answered last. Raft keeps the address that it had when a leadership began.
+    address: Option<String>,
+    /// Why it can't be dialled at its address in the membership.
+    dial_error: Option<String>,
+    /// The links that it dialled.
+    accepted: Vec<Arc<Link>>,
+}
+
+pub(crate) struct Peers {
+    /// This node.
+    id: u64,
+    secrets: Secrets,
+    connect: Connect,
+    connect_timeout: Duration,
+    pub(crate) endpoint: Arc<Endpoint>,
+    dialled: Mutex<HashMap<(String, Purpose), Slot>>,
+    known: Mutex<HashMap<u64, Peer>>,
+    last_warning: Mutex<Option<Instant>>,
+}
+
+impl Peers {
+    pub(crate) fn new(id: u64, secrets: Secrets, connect: Connect, connect_timeout: Duration) -> Self {
+        let (dialled, known, last_warning) = Default::default();
+        Self { id, secrets, connect, connect_timeout, endpoint: Arc::default(), dialled, known, last_warning }
+    }
+
+    /// Calls a node. Another node that has its URL now is not called.
+    pub(crate) async fn call(&self, id: u64, url: &str, purpose: Purpose, kind: u8, body: Bytes) -> Result<Bytes, CallError> {
+        self.route(id, url, purpose).await?.call(kind, body).await
+    }
+
+    /// The introduction of the node at a URL, whichever it is.
+    pub(crate) async fn identify(&self, url: &str) -> Result<Introduction, String> {
+        introduce(self.dial(url, Purpose::Control).await).await.map_err(|error| format!("{url}: {error}"))
+    }
+
+    /// The introduction of a member.
+    pub(crate) async fn poll(&self, id: u64, url: &str) -> Result<Introduction, CallError> {
+        introduce(self.route(id, url, Purpose::Control).await).await
+    }
+
+    /// The id of the node at a URL, if a connection to that URL is open.
+    pub(crate) fn node_at(&self, url: &str) -> Option<u64> {
+        self.open_link(url, Purpose::Control).map(|link| link.peer)
+    }
+
+    /// Finds out whether a member can be dialled at its URL, and else looks for it at `other_urls`.
+    pub(crate) async fn locate(&self, id: u64, url: &str, other_urls: &[String]) {
+        let dial_error = self.dial_node(id, url, Purpose::Control).await.err();
+        let mut address = url;
+        if dial_error.is_some() && !mutant::is("ignores-new-addresses") {
+            let found = join_all(
+                other_urls
+                    .iter()
+                    .filter(|other| *other != url)
+                    .map(async |url| self.dial_node(id, url, Purpose::Control).await.ok().map(|_| url)),
+            );
+            address = found.await.into_iter().flatten().next().map_or(url, String::as_str);
+        }
+        let mut known = self.known.lock();
+        let peer = known.entry(id).or_default();
+        peer.address = Some(address.to_owned());
+        peer.dial_error = dial_error.map(|error| if let CallError::NotSent(cause) = error { cause } else { error.to_string() });
+    }
+
+    /// Why a member can't be dialled at its URL, if the last try failed.
+    pub(crate) fn dial_error(&self, id: u64) -> Option<String> {
+        self.known.lock().get(&id)?.dial_error.clone()
+    }
+
+    /// Opens a link of each purpose to a member that can't dial this node.
+    pub(crate) async fn offer_links(&self, id: u64, url: &str) {
+        let url = self.address(id, url);
+        join_all([Purpose::Entries, Purpose::Snapshots, Purpose::Writes].map(|purpose| self.dial(&url, purpose))).await;
+    }
+
+    /// Serves a connection that another node dialled, until it ends.
+    pub(crate) async fn accept(self: Arc<Self>, mut stream: BoxStream) {
+        let greeted = timeout(self.connect_timeout * 2, handshake::answer(&mut stream, self.id, &self.secrets)).await;
+        match greeted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(id) => {
+                let link = Arc::new(Link::start(stream, id, None, Arc::clone(&self.endpoint)));
+                self.known.lock().entry(id).or_default().accepted.push(Arc::clone(&link));
+                link.ended().await;
+                self.known.lock().entry(id).or_default().accepted.retain(|link| !link.has_ended());
+            }
+            // The caller gave up, and logs why.
+            Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {}
+            // It tries again and again.
+            Err(error) if self.last_warning.lock().is_none_or(|last| last.elapsed() > WARN_EVERY) => {
+                *self.last_warning.lock() = Some(Instant::now());
+                tracing::warn!(%error, "a connection that another node began was refused");
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Prefers a connection that this node dials, because any process with a copy of a member's directory can connect under its id. If the
+    /// member cannot be dialled, its own connections are used, and its control connection stands in for a missing one.
+    async fn route(&self, id: u64, url: &str, purpose: Purpose) -> Result<Arc<Link>, CallError> {
+        let url = self.address(id, url);
+        let accepted = || self.accepted(id, purpose).or_else(|| self.accepted(id, Purpose::Control));
+        match self.open_link(&url, purpose).filter(|link| link.peer == id).or_else(|| self.dial_error(id).and_then(|_| accepted())) {
+            Some(link) => Ok(link),
+            None => self.dial_node(id, &url, purpose).await.or_else(|error| accepted().ok_or(error)),
+        }
+    }
+
+    fn open_link(&self, url: &str, purpose: Purpose) -> Option<Arc<Link>> {
+        self.slot(url, purpose).try_lock().ok()?.clone().filter(|link| !link.has_ended())
+    }
+
+    fn accepted(&self, id: u64, purpose: Purpose) -> Option<Arc<Link>> {
+        let known = self.known.lock();
+        let mut links = known.get(&id)?.accepted.iter().rev();
+        links.find(|link| link.offered_for() == Some(purpose as u8) && !link.has_ended() && !mutant::is("ignores-new-addresses")).cloned()
+    }
+
+    fn address(&self, id: u64, url: &str) -> String {
+        self.known.lock().get(&id).and_then(|peer| peer.address.clone()).unwrap_or_else(|| url.to_owned())
+    }
+
+    fn slot(&self, url: &str, purpose: Purpose) -> Slot {
+        Arc::clone(self.dialled.lock().entry((url.to_owned(), purpose)).or_default())
+    }
+
+    async fn dial_node(&self, id: u64, url: &str, purpose: Purpose) -> Result<Arc<Link>, CallError> {
+        let link = self.dial(url, purpose).await?;
+        if link.peer == id { Ok(link) } else { Err(CallError::NotSent(format!("another node, {:016x}, is at {url}", link.peer))) }
+    }
+
+    async fn dial(&self, url: &str, purpose: Purpose) -> Result<Arc<Link>, CallError> {
+        let slot = self.slot(url, purpose);
+        let connect = async {
+            let mut slot = slot.lock().await;
+            if let Some(link) = slot.as_ref().filter(|link| !link.has_ended()) {
+                return Ok(Arc::clone(link));
+            }
+            let mut stream = (self.connect)(url.to_owned()).await?;
+            let id = handshake::call(&mut stream, self.id, &self.secrets).await?;
+            let link = Link::start(stream, id, Some(purpose as u8), Arc::clone(&self.endpoint));
+            Ok(Arc::clone(slot.insert(Arc::new(link))))
+        };
+        let connected = timeout(self.connect_timeout, connect).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        connected.map_err(|error: io::Error| CallError::NotSent(error.to_string()))
+    }
+}
+
+async fn introduce(link: Result<Arc<Link>, CallError>) -> Result<Introduction, CallError> {
+    let body = link?.call(WHO, Bytes::new()).await?;
+    Introduction::decode(&body).map_err(|error| CallError::Rejected(format!("its version is too old, or its response is invalid: {error}")))
+}

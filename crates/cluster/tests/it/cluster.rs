@@ -1,0 +1,312 @@
+//! Clusters of three nodes in one process, with files of their own and real links, over pipes in place of sockets.
+
+use std::{
+    collections::HashMap,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use kvstore_cluster::{Accept, BoxStream, Connect, Membership, open_cluster_with_timeout};
+use kvstore_conformance::{
+    Fixture, START, Stop,
+    data_dirs::{config, copy_dir},
+};
+use kvstore_embedded::{EmbeddedConfig, open_embedded};
+use kvstore_storage::{Checkpoint, Clock, ManualClock, MemberRole, MemoryPlan, OpenError, Store, StoreState, SystemClock};
+use kvstore_types::{Consistency, Item, Key, Mutation, Outcome, Projection, Timestamp, Ttl, WriteBatch};
+use tempfile::TempDir;
+use tokio::sync::Mutex as AsyncMutex;
+
+use crate::rig::{Rig, until};
+
+pub(crate) const NODES: [&str; 3] = ["http://n1", "http://n2", "http://n3"];
+
+/// Lower than the default, because the conformance suite restarts clusters often.
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
+
+/// The way from node to node.
+#[derive(Clone, Default)]
+pub(crate) struct Pipes(Arc<Mutex<HashMap<String, Accept>>>);
+
+impl Pipes {
+    pub(crate) fn listen(&self, url: &str, accept: Accept) {
+        self.0.lock().expect("no panic").insert(url.to_owned(), accept);
+    }
+
+    pub(crate) fn connect(&self) -> Connect {
+        let accepts = self.clone();
+        Arc::new(move |url| {
+            let accept = accepts.0.lock().expect("no panic").get(&url).cloned();
+            Box::pin(async move {
+                let accept = accept.ok_or(io::ErrorKind::ConnectionRefused)?;
+                let (near, far) = tokio::io::duplex(256 << 10);
+                accept(Box::new(far));
+                Ok(Box::new(near) as BoxStream)
+            })
+        })
+    }
+}
+
+/// One clock for all nodes.
+pub(crate) fn all(clock: &Arc<ManualClock>) -> [Arc<dyn Clock>; 3] {
+    [0; 3].map(|_| Arc::clone(clock) as _)
+}
+
+/// The nodes of a cluster.
+pub(crate) struct Cluster {
+    pub(crate) nodes: Vec<Arc<dyn Store>>,
+}
+
+pub(crate) fn data_dir(root: &Path, node: usize) -> PathBuf {
+    root.join(format!("node-{node}"))
+}
+
+/// Opens a node that is told of three, and reaches others by `connect`.
+pub(crate) fn open_node(
+    config: &EmbeddedConfig,
+    clock: Arc<dyn Clock>,
+    pipes: &Pipes,
+    connect: Connect,
+    url: &str,
+) -> Result<Arc<dyn Store>, OpenError> {
+    let membership = Membership {
+        nodes: NODES.map(str::to_owned).to_vec(),
+        secret: "of all three".into(),
+        secret_also: None,
+        objection: None,
+        listener_problem: None,
+        connect,
+    };
+    let (store, accept) = open_cluster_with_timeout(config, clock, membership, ELECTION_TIMEOUT)?;
+    pipes.listen(url, accept);
+    Ok(store)
+}
+
+impl Cluster {
+    /// Opens all nodes, and waits until they serve.
+    pub(crate) async fn open(root: &Path, clocks: [Arc<dyn Clock>; 3], reclaim_every: Option<Duration>) -> Result<Self, Stop> {
+        let pipes = Pipes::default();
+        let mut nodes = Vec::new();
+        for (node, (url, clock)) in NODES.into_iter().zip(clocks).enumerate() {
+            let config = EmbeddedConfig { memory: MemoryPlan::from_mb(64), ..config(&data_dir(root, node), reclaim_every) };
+            let pipes = pipes.clone();
+            let opened = tokio::time::timeout(Duration::from_secs(30), async {
+                loop {
+                    let (config, clock, pipes) = (config.clone(), clock.clone(), pipes.clone());
+                    match tokio::task::spawn_blocking(move || open_node(&config, clock, &pipes, pipes.connect(), url)).await? {
+                        Err(OpenError::InUse(_)) => kvstore_testkit::pause().await,
+                        opened => return Ok::<_, Stop>(opened?),
+                    }
+                }
+            });
+            nodes.push(opened.await.map_err(|_| Stop::Failed("a node's directory is still in use after 30 seconds".into()))??);
+        }
+        let cluster = Self { nodes };
+        let key = Key::new("none").expect("a key");
+        for node in &cluster.nodes {
+            let serves = async {
+                while node.read(&key, Projection::Header, Consistency::Linearizable).await.is_err() {
+                    kvstore_testkit::pause().await;
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(30), serves).await.map_err(|_| Stop::Failed("a node does not serve".into()))?;
+        }
+        Ok(cluster)
+    }
+
+    async fn shutdown(self) -> Result<(), Stop> {
+        for node in self.nodes {
+            node.shutdown().await?;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn put(key: &str, value: &str) -> Arc<WriteBatch> {
+    let mutation = Mutation::Put { value: value.as_bytes().to_vec().into(), ttl: None };
+    Arc::new(WriteBatch::one(Item { key: Key::new(key).expect("a key"), mutation, condition: None }, None))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_one_node_takes_all_nodes_have() {
+    let dir = TempDir::new().expect("a directory");
+    let clock = Arc::new(ManualClock::at(START));
+    let cluster = Cluster::open(dir.path(), all(&clock), None).await.expect("a cluster");
+    for (number, node) in cluster.nodes.iter().enumerate() {
+        let key = format!("k{number}");
+        let outcome = node.write(put(&key, "v")).await.expect("a write");
+        assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
+        for other in &cluster.nodes {
+            let entry = other.read(&Key::new(&key).expect("a key"), Projection::Full, Consistency::Linearizable).await.expect("a read");
+            assert_eq!(entry.and_then(|entry| entry.value).as_deref(), Some(&b"v"[..]));
+        }
+        assert_eq!(node.status().state, StoreState::Ready);
+    }
+    cluster.shutdown().await.expect("stopped");
+}
+
+/// The clock of a machine that somebody set wrong.
+struct WrongClock {
+    ahead: i64,
+    counted: SystemClock,
+}
+
+impl WrongClock {
+    fn by_hours(hours: i64) -> Arc<dyn Clock> {
+        let (ahead, counted) = (hours * 3_600_000_000, SystemClock::default());
+        counted.correct(ahead);
+        Arc::new(Self { ahead, counted })
+    }
+}
+
+impl Clock for WrongClock {
+    fn now(&self) -> Timestamp {
+        self.counted.now()
+    }
+
+    fn wall(&self) -> Timestamp {
+        Timestamp::from_micros(self.counted.wall().as_micros() + self.ahead)
+    }
+
+    fn correct(&self, micros: i64) {
+        self.counted.correct(micros);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_clock_is_wrong_by_days_lets_nothing_expire() {
+    let dir = TempDir::new().expect("a directory");
+    let mut nodes = Cluster::open(dir.path(), [0, 48, -48].map(WrongClock::by_hours), None).await.expect("a cluster").nodes;
+    let key = Key::new("lease").expect("a key");
+    let mutation = Mutation::Put { value: b"held".to_vec().into(), ttl: Some(Ttl::from_seconds(3_600).expect("a time to live")) };
+    let lease = Arc::new(WriteBatch::one(Item { key: key.clone(), mutation, condition: None }, None));
+    nodes.first().expect("a node").write(lease).await.expect("a write");
+    let leads = |node: &Arc<dyn Store>| {
+        node.status().cluster.is_some_and(|cluster| cluster.nodes.first().is_some_and(|own| own.role == MemberRole::Leader))
+    };
+    tokio::task::block_in_place(|| {
+        kvstore_testkit::wait_until("the nodes with wrong clocks say so", Duration::from_secs(30), || {
+            let tells = |node: &Arc<dyn Store>| node.status().problem.is_some_and(|problem| problem.contains("the clock of this machine"));
+            Ok(nodes.iter().map(tells).eq([false, true, true]))
+        })
+    })
+    .expect("a word on it");
+    let leader = nodes.iter().position(leads).expect("a leader");
+    nodes.remove(leader).shutdown().await.expect("stopped");
+    for node in &nodes {
+        let entry = node.read(&key, Projection::Full, Consistency::Linearizable).await.expect("a read");
+        assert!(entry.is_some(), "the entry lives for an hour, and is gone");
+    }
+    for node in nodes {
+        node.shutdown().await.expect("stopped");
+    }
+}
+
+/// The first leader's clock counted alone, and hid the entries of a day at all nodes.
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_restart_of_all_nodes_a_wrong_clock_does_not_decide() {
+    let mut rig = Rig::three().await;
+    let (wrong, mutation) = (rig.leader().await, Mutation::Put { value: b"held".to_vec().into(), ttl: Ttl::from_seconds(86_400).ok() });
+    let [behind, other] = [(wrong + 1) % 3, (wrong + 2) % 3];
+    rig.stop(behind).await;
+    let lease = Arc::new(WriteBatch::one(Item { key: Key::new("lease").expect("a key"), mutation, condition: None }, None));
+    until("the lease is written", async || rig.node(wrong).write(Arc::clone(&lease)).await.is_ok()).await;
+    rig.stop(other).await;
+    rig.stop(wrong).await;
+    // Its log is the only one that can win.
+    rig.start_with(wrong, |launch| launch.clock = WrongClock::by_hours(72)).await;
+    rig.start(behind).await;
+    assert_eq!(rig.read(behind, "lease").await.as_deref(), Some("held"));
+    assert!(rig.node(wrong).status().problem.is_some_and(|problem| problem.contains("the clock of this machine")));
+}
+
+/// A cluster for the conformance suite, which talks to its first node.
+pub(crate) struct ClusterOf {
+    reclaim_every: Option<Duration>,
+    clock: Arc<ManualClock>,
+    cluster: AsyncMutex<Option<Cluster>>,
+    copies: AtomicUsize,
+    /// Clusters that were opened from copies: their other nodes have to stay.
+    others: AsyncMutex<Vec<Cluster>>,
+    dir: TempDir,
+}
+
+impl ClusterOf {
+    pub(crate) fn fixture(reclaim_every: Option<Duration>) -> Arc<dyn Fixture> {
+        Arc::new(Self {
+            reclaim_every,
+            clock: Arc::new(ManualClock::at(START)),
+            cluster: AsyncMutex::new(None),
+            copies: AtomicUsize::new(0),
+            others: AsyncMutex::default(),
+            dir: TempDir::new().expect("a directory"),
+        })
+    }
+
+    fn root(&self) -> PathBuf {
+        self.dir.path().join("cluster")
+    }
+
+    async fn node(&self, number: usize) -> Result<Arc<dyn Store>, Stop> {
+        let mut slot = self.cluster.lock().await;
+        if slot.is_none() {
+            *slot = Some(Cluster::open(&self.root(), all(&self.clock), self.reclaim_every).await?);
+        }
+        Ok(slot.as_ref().and_then(|cluster| cluster.nodes.get(number)).map(Arc::clone).expect("it was just opened"))
+    }
+}
+
+#[async_trait]
+impl Fixture for ClusterOf {
+    fn name(&self) -> &str {
+        "a cluster"
+    }
+
+    fn clock(&self) -> &ManualClock {
+        &self.clock
+    }
+
+    async fn store(&self) -> Result<Arc<dyn Store>, Stop> {
+        self.node(0).await
+    }
+
+    async fn second(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+        self.node(1).await.map(Some)
+    }
+
+    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+        if let Some(cluster) = self.cluster.lock().await.take() {
+            cluster.shutdown().await?;
+        }
+        self.node(0).await.map(Some)
+    }
+
+    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
+        let copy = self.dir.path().join(format!("crash-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
+        copy_dir(&self.root(), &copy)?;
+        // The directories are not copied at one moment, so a later one may know of more than an earlier one has.
+        (0..NODES.len()).for_each(|node| drop(fs::remove_file(data_dir(&copy, node).join("LOG_ENDS"))));
+        let cluster = Cluster::open(&copy, all(&self.clock), self.reclaim_every).await?;
+        let store = cluster.nodes.first().map(Arc::clone);
+        self.others.lock().await.push(cluster);
+        Ok(store)
+    }
+
+    async fn copy(&self, checkpoint: Checkpoint) -> Result<Option<Arc<dyn Store>>, Stop> {
+        let copy = self.dir.path().join(format!("copy-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
+        let database = copy.join("db-000001");
+        fs::create_dir_all(&database)?;
+        for file in checkpoint.files() {
+            io::copy(&mut checkpoint.open(file)?, &mut fs::File::create(database.join(&file.name))?)?;
+        }
+        fs::write(copy.join("CURRENT"), "db-000001\n")?;
+        fs::write(copy.join("IDENTITY"), "kvstore format 2\nid 00\n")?;
+        Ok(Some(open_embedded(&config(&copy, self.reclaim_every), self.clock.clone())?))
+    }
+}

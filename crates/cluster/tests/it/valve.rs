@@ -1,0 +1,85 @@
+//! `Valve`: links between nodes in one process that a test slows down, cuts, or has flip a byte.
+
+use std::{io, sync::Arc, time::Duration};
+
+use kvstore_cluster::{BoxStream, Connect};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    sync::watch,
+};
+
+const PIECE_BYTES: usize = 16 << 10;
+
+/// What becomes of the bytes that a dialling node sends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flow {
+    Open,
+    /// Each connection passes so many bytes, and then just enough to stay alive.
+    SlowAfter(usize),
+    /// One byte is changed in the first connection that gets so far. Then it is open.
+    FlipAt(usize),
+    /// Connections end, and no new one is made.
+    Cut,
+}
+
+#[derive(Clone)]
+pub(crate) struct Valve(Arc<watch::Sender<Flow>>);
+
+impl Valve {
+    pub(crate) fn new(flow: Flow) -> Self {
+        Self(Arc::new(watch::Sender::new(flow)))
+    }
+
+    pub(crate) fn set(&self, flow: Flow) {
+        self.0.send_replace(flow);
+    }
+
+    pub(crate) fn flow(&self) -> Flow {
+        *self.0.borrow()
+    }
+
+    /// Leads the connections to the URLs that meet a condition through this.
+    pub(crate) fn on(&self, connect: &Connect, is_for: impl Fn(&str) -> bool + Send + Sync + 'static) -> Connect {
+        let (valve, connect) = (self.clone(), Arc::clone(connect));
+        Arc::new(move |url| {
+            if !is_for(&url) {
+                return connect(url);
+            }
+            let (valve, connect) = (valve.clone(), Arc::clone(&connect));
+            Box::pin(async move {
+                if valve.flow() == Flow::Cut {
+                    return Err(io::ErrorKind::ConnectionRefused.into());
+                }
+                let (near, middle) = tokio::io::duplex(256 << 10);
+                tokio::spawn(valve.carry(Box::new(middle), connect(url).await?));
+                Ok(Box::new(near) as BoxStream)
+            })
+        })
+    }
+
+    async fn carry(self, caller: BoxStream, called: BoxStream) {
+        let ((mut from_caller, mut to_caller), (mut from_called, mut to_called)) = (tokio::io::split(caller), tokio::io::split(called));
+        let forth = async {
+            let (mut piece, mut passed) = (vec![0; PIECE_BYTES], 0);
+            while let read @ 1.. = from_caller.read(&mut piece).await? {
+                passed += read;
+                match self.flow() {
+                    Flow::SlowAfter(bytes) if passed > bytes => tokio::time::sleep(Duration::from_millis(200)).await,
+                    Flow::FlipAt(bytes) if passed > bytes && read == PIECE_BYTES => {
+                        piece.iter_mut().skip(read / 2).take(1).for_each(|byte| *byte ^= 1);
+                        self.set(Flow::Open);
+                    }
+                    _ => {}
+                }
+                to_called.write_all(piece.split_at(read).0).await?;
+            }
+            io::Result::Ok(())
+        };
+        let mut flow = self.0.subscribe();
+        tokio::select! {
+            _ = forth => {}
+            _ = tokio::io::copy(&mut from_called, &mut to_caller) => {}
+            _ = flow.wait_for(|flow| *flow == Flow::Cut) => {}
+        }
+    }
+}

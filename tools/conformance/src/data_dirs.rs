@@ -1,0 +1,28 @@
+//! Helpers for tests that use data directories. The tests of `kvstore-embedded` and `kvstore-cluster` share them.
+
+use std::{fs, path::Path, time::Duration};
+
+use kvstore_embedded::EmbeddedConfig;
+use kvstore_storage::MemoryPlan;
+
+/// Returns a test configuration that uses little memory and requires no free disk space.
+pub fn config(dir: &Path, reclaim_every: Option<Duration>) -> EmbeddedConfig {
+    EmbeddedConfig { memory: MemoryPlan::from_mb(64), free_space_floor_bytes: 0, reclaim_every, ..EmbeddedConfig::new(dir) }
+}
+
+/// Copies a directory as it is at a moment, if nothing but expiry goes on in it.
+pub fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
+    fs::create_dir(to)?;
+    let mut items = fs::read_dir(from)?.collect::<Result<Vec<_>, _>>()?;
+    // The mark first: in a crash it is never ahead of the log.
+    items.sort_by_key(|item| item.file_name() != "MARK");
+    for item in items {
+        let target = to.join(item.file_name());
+        if item.file_type()?.is_dir() {
+            copy_dir(&item.path(), &target)?;
+        } else {
+            fs::copy(item.path(), target)?;
+        }
+    }
+    Ok(())
+}
