@@ -19,8 +19,9 @@ const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 
 /// Starts logging on stderr: text on a terminal, JSON otherwise.
 pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
+    let aliases = cluster_aliases(level);
     // They tell of each step that they take, with values that are stored, or paths of the machine that built them. A level can still name them.
-    let filter = EnvFilter::try_new(format!("refinery_core=warn,openraft=off,tokio_postgres=info,{level}"))
+    let filter = EnvFilter::try_new(format!("refinery_core=warn,openraft=off,tokio_postgres=info,{aliases}{level}"))
         .with_context(|| format!("the log level {level:?} can't be read; use error, warn, info, debug or trace, or target=level pairs"))?;
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(LogWriter);
     if std::io::stderr().is_terminal() {
@@ -28,6 +29,17 @@ pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
     } else {
         logs.json().flatten_event(true).try_init().map_err(anyhow::Error::from_boxed)
     }
+}
+
+/// Returns filter directives that apply the levels of the cluster's former log targets to `kvstore_cluster`, each followed by a comma.
+///
+/// The cluster used to be a module of `kvstore_embedded`, and existing filters must keep matching its log events. If several directives
+/// have the same target, the last one wins. The result therefore lists the more specific target last, and belongs in front of `filter`.
+fn cluster_aliases(filter: &str) -> String {
+    let suffixes = ["kvstore_embedded", "kvstore_embedded::cluster"]
+        .into_iter()
+        .flat_map(|target| filter.split(',').filter_map(move |directive| directive.strip_prefix(target)));
+    suffixes.filter(|suffix| suffix.is_empty() || suffix.starts_with('=')).map(|suffix| format!("kvstore_cluster{suffix},")).collect()
 }
 
 /// Starts counting. The handle gives the text of `/metrics`.
@@ -66,4 +78,21 @@ pub(crate) fn renderer(handle: PrometheusHandle) -> Arc<dyn Fn() -> String + Sen
         }
         handle.render()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn former_cluster_targets_still_select_the_cluster() {
+        for (filter, aliases) in [
+            ("info", ""),
+            ("warn,kvstore_embedded", "kvstore_cluster,"),
+            ("warn,kvstore_embedded::rocksdb=debug", ""),
+            ("kvstore_embedded::cluster=debug,kvstore_embedded=off", "kvstore_cluster=off,kvstore_cluster=debug,"),
+        ] {
+            assert_eq!(cluster_aliases(filter), aliases, "for {filter:?}");
+        }
+    }
 }
