@@ -126,6 +126,8 @@ impl Fault {
                     | Self::LogByteFlipped
                     | Self::KilledDuringCopy
                     | Self::SlowCopy
+                    // A second fault can force an election, which needs a longer timeout on disks that are this slow.
+                    | Self::AllDisksSlow
             )
     }
 }
