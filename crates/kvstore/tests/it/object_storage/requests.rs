@@ -33,7 +33,7 @@ fn each_write_is_one_upload_verification_downloads_nothing_and_a_restore_reads_a
 
 #[test]
 fn the_first_lines_of_the_page_bring_a_store_back_and_set_it_back() {
-    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/archive.md")).expect("the page");
+    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operations/backup.md")).expect("the page");
     let lines: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("kvstore ")).take(3).collect();
     let bucket = Bucket::new();
     let command = |line: &str, time: &str| {
