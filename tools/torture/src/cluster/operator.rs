@@ -1,4 +1,4 @@
-//! The operator: types `kvstore cluster` commands as docs/cluster.md has them, and repeats one that a fault has interrupted.
+//! The operator: types `kvstore cluster` commands as docs/operations/cluster.md has them, and repeats one that a fault has interrupted.
 
 use std::process::Stdio;
 

@@ -1,4 +1,4 @@
-//! The table "When a node is gone" of `docs/cluster.md`: each row has a test, which types the row's commands as they stand and in their order.
+//! Runs the commands of the procedures in `docs/operations/cluster.md`, unchanged and in order.
 
 #![expect(clippy::indexing_slicing, reason = "a test names the nodes that it has started")]
 
@@ -17,13 +17,12 @@ use crate::support::{
     running::{Server, eventually, expect_exit, kvstore, run, text},
 };
 
-const PAGE: &str = include_str!("../../../../../docs/cluster.md");
+const PAGE: &str = include_str!("../../../../../docs/operations/cluster.md");
 const ALL: [usize; 3] = [0, 1, 2];
 
-/// The first and the second cell of each row.
-fn rows() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let section = PAGE.split_once("\n## When a node is gone\n").expect("the section").1.split("\n## ").next().unwrap_or_default();
-    section.lines().filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |")?.split_once(" | ")).skip(1)
+/// Returns the heading and the text of each procedure in a part of the page.
+fn procedures(part: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    part.split("\n### ").skip(1).filter_map(|section| section.split("\n## ").next()?.split_once('\n'))
 }
 
 /// The commands of a row that were not typed yet. None may be left at the end of its test.
@@ -31,7 +30,7 @@ struct Row(VecDeque<&'static str>);
 
 impl Row {
     fn of(title: &str) -> Self {
-        let (_, steps) = rows().find(|(first, _)| *first == title).expect("a row with this title");
+        let (_, steps) = procedures(PAGE).find(|(first, _)| *first == title).expect("a row with this title");
         Self(steps.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("kvstore ")).collect())
     }
 
@@ -161,15 +160,17 @@ impl Cluster {
 #[test]
 fn each_row_has_a_test() {
     let tests = include_str!("runbook.rs");
-    assert_eq!(rows().count(), tests.matches("Row::of(\"").count());
-    for (title, _) in rows() {
+    let rest = PAGE.split_once("\n## Recover from failures\n").expect("the section").1;
+    let failures = rest.split("\n## ").next().unwrap_or_default();
+    assert_eq!(procedures(failures).count(), 6);
+    for (title, _) in procedures(failures) {
         assert!(tests.contains(&format!("Row::of({title:?})")), "no test for {title:?}");
     }
 }
 
 #[test]
 fn a_lost_machine_is_replaced() {
-    Row::of("A machine or its disk is lost").replace(&mut Cluster::new(&[]), 1);
+    Row::of("Replace a failed node").replace(&mut Cluster::new(&[]), 1);
 }
 
 #[test]
@@ -178,7 +179,7 @@ fn a_node_without_its_log_refuses_to_start_and_is_replaced() {
     cluster.stop(1);
     fs::remove_dir_all(cluster.nodes.data(1).join("raft")).expect("removable");
     expect_exit(&run(cluster.nodes.command(1, &ALL), b""), 4);
-    Row::of("A node refuses to start, with exit code 4").replace(&mut cluster, 1);
+    Row::of("Replace a failed node").replace(&mut cluster, 1);
 }
 
 #[test]
@@ -202,12 +203,12 @@ fn a_node_that_was_put_back_is_refused_and_replaced() {
         is_refused()
     });
     assert!(cluster.at(node).http_get("/readyz").starts_with("HTTP/1.1 503"));
-    Row::of("A node's disk was put back from an image").replace(&mut cluster, node);
+    Row::of("Replace a failed node").replace(&mut cluster, node);
 }
 
 #[test]
 fn without_a_majority_stale_reads_go_on_until_it_is_back() {
-    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("A majority is gone for a while"));
+    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Recover from a temporary loss of quorum"));
     cluster.servers[1..].fill_with(|| None);
     eventually("the node is not ready", || cluster.at(0).http_get("/readyz").starts_with("HTTP/1.1 503"));
     assert!(cluster.at(0).http_get("/kv-store/v1/kv/k/?consistency=stale").starts_with("HTTP/1.1 200"));
@@ -220,7 +221,7 @@ fn without_a_majority_stale_reads_go_on_until_it_is_back() {
 
 #[test]
 fn a_majority_that_is_lost_for_good_is_recovered_from_one_node() {
-    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("A majority is lost for good"));
+    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Recover from a permanent loss of quorum"));
     cluster.servers[1..].fill_with(|| None);
     let health: Value = serde_json::from_slice(&type_at(cluster.at(0), &row.next(&[])).stdout).expect("JSON");
     assert_eq!(health["storage"]["applied_revision"], 1, "{health}");
@@ -237,13 +238,13 @@ fn a_majority_that_is_lost_for_good_is_recovered_from_one_node() {
 
 #[test]
 fn a_cluster_is_made_from_a_backup() {
-    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("All nodes are lost"));
+    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Recover from the loss of all nodes"));
     let backups = TempDir::new().expect("a directory");
     let backup = backups.path().join("backup");
     eventually("a backup", || cluster.at(1).client(&["backup", utf8(&backup)], b"").status.success());
     cluster = Cluster { servers: Default::default(), nodes: Nodes::new(3) };
     let (data, url) = (cluster.nodes.data(0), cluster.url(0));
-    let values = [("BACKUP", utf8(&backup)), ("DIR", utf8(&data)), ("URL", &url)];
+    let values = [("SOURCE", utf8(&backup)), ("DIR", utf8(&data)), ("URL", &url)];
     row.offline(&values);
     row.offline(&values);
     ALL.into_iter().for_each(|node| cluster.start(node));
@@ -252,7 +253,7 @@ fn a_cluster_is_made_from_a_backup() {
 
 #[test]
 fn a_node_moves_to_a_new_address_with_its_data() {
-    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("A node has a new address or name"));
+    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Change the address of a node"));
     let id = id_in(&text(&cluster.at(0).client(&["cluster", "status"], b"").stdout), &cluster.url(2));
     cluster.stop(2);
     fs::rename(cluster.nodes.data(2), cluster.nodes.data(3)).expect("movable");
@@ -266,8 +267,8 @@ fn a_node_moves_to_a_new_address_with_its_data() {
 #[test]
 fn the_secret_is_changed_while_all_nodes_stay_together() {
     let [old, new] = ["the-old-secret-0123456789", "the-new-secret-0123456789"];
-    let (mut cluster, mut row) = (Cluster::new(&["--cluster-secret", old]), Row::of("The secret has to change"));
-    let (check, (_, steps)) = (row.next(&[]), rows().find(|(title, _)| title.contains("secret")).expect("the row"));
+    let (mut cluster, mut row) = (Cluster::new(&["--cluster-secret", old]), Row::of("Rotate the shared secret"));
+    let (check, (_, steps)) = (row.next(&[]), procedures(PAGE).find(|(title, _)| title.contains("secret")).expect("the row"));
     let rounds: Vec<_> = steps.split('`').filter(|code| code.starts_with("--cluster-secret")).collect();
     assert_eq!(rounds.len(), 3, "{steps}");
     for flags in rounds {
@@ -282,7 +283,7 @@ fn the_secret_is_changed_while_all_nodes_stay_together() {
 
 #[test]
 fn the_lead_is_taken_from_a_sick_leader() {
-    let (cluster, mut row) = (Cluster::new(&[]), Row::of("The leader is sick"));
+    let (cluster, mut row) = (Cluster::new(&[]), Row::of("Move leadership from an unhealthy node"));
     let sound = (cluster.leader() + 1) % 3;
     let id = id_in(&row.succeed(cluster.at(sound), &[]), &cluster.url(sound));
     let words = row.next(&[("ID", &id)]);
@@ -292,7 +293,7 @@ fn the_lead_is_taken_from_a_sick_leader() {
 /// A floor above the size of the disk stands in for a full one. `make torture-cluster` fills real disks.
 #[test]
 fn writes_go_on_beside_a_node_with_a_full_disk() {
-    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("One node's disk is full"));
+    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Free a full disk"));
     let full = cluster.leader();
     cluster.restart(full, &["--free-space-floor-mb", "1000000000"]);
     ALL.into_iter().for_each(|node| cluster.put(node, "beside"));
@@ -307,7 +308,7 @@ fn writes_go_on_beside_a_node_with_a_full_disk() {
 
 #[test]
 fn backups_go_on_without_a_node_where_all_make_them() {
-    let (backups, mut row) = (TempDir::new().expect("a directory"), Row::of("The node that makes the backups is gone"));
+    let (backups, mut row) = (TempDir::new().expect("a directory"), Row::of("Schedule backups"));
     let serve = row.next(&[("DIR", utf8(backups.path()))]);
     let flags = serve.iter().skip(1).map(String::as_str).chain(["--backup-every", "1"]);
     let mut cluster = Cluster::new(&flags.collect::<Vec<_>>());

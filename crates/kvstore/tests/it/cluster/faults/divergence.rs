@@ -1,4 +1,4 @@
-//! Rolled-back and forked logs, and the procedures of `docs/cluster.md` for the divergence alarm.
+//! Rolled-back and forked logs, and the procedures of `docs/operations/cluster.md` for the divergence alarm.
 
 use std::{fs, path::Path, process::Command};
 
@@ -8,7 +8,7 @@ use crate::{
     support::running::{eventually, expect_exit, run},
 };
 
-const PAGE: &str = include_str!("../../../../../../docs/cluster.md");
+const PAGE: &str = include_str!("../../../../../../docs/operations/cluster.md");
 const ALARM: &str = "this node has diverged from its cluster";
 /// The machine whose directory holds the disk image of node 1.
 const IMAGE: usize = 3;
