@@ -88,12 +88,12 @@ fn a_certificate_without_names_is_told_from_one_for_another_name() {
     });
 }
 
-/// docs/postgres.md gives the recipe. What `openssl req -x509` makes by itself is an authority's certificate.
+/// docs/operations/postgres.md gives the recipe. What `openssl req -x509` makes by itself is an authority's certificate.
 #[test]
 fn a_certificate_that_is_its_own_authority_is_taken_where_it_does_not_say_so() {
     run(async {
-        let page = include_str!("../../../../docs/postgres.md");
-        let recipe = page.split('`').find(|part| part.starts_with("openssl req -x509 -newkey")).expect("the recipe");
+        let page = include_str!("../../../../docs/operations/postgres.md");
+        let recipe = page.lines().find(|part| part.starts_with("openssl req -x509 -newkey")).expect("the recipe");
         for (recipe, is_taken) in [(recipe.to_owned(), true), (recipe.replace(" -addext basicConstraints=critical,CA:FALSE", ""), false)] {
             let folder = tempfile::tempdir().expect("a folder");
             let path = |name: &str| folder.path().join(name).display().to_string();

@@ -47,11 +47,11 @@ async fn a_redis_in_cluster_mode() {
     serves_without(&start(&["--cluster-enabled", "yes", "--cluster-port", &cluster_port]).url()).await;
 }
 
-/// What docs/postgres.md lists is enough. A user who may use fewer keys is found out before the first write.
+/// What docs/operations/postgres.md lists is enough. A user who may use fewer keys is found out before the first write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_user_with_the_rights_that_are_listed_and_with_fewer() {
     let redis = start(&[]);
-    let page = include_str!("../../../../../docs/redis-cache.md");
+    let page = include_str!("../../../../../docs/operations/postgres.md");
     let listed = page.lines().find_map(|line| line.strip_prefix("ACL SETUSER kvstore ")).expect("the user's line");
     for (name, rights) in [("whole", listed.to_owned()), ("fewer", listed.replace("~kvm:* ", ""))] {
         assert_eq!(name == "whole", rights == listed, "the line names the keys of marks");
