@@ -30,7 +30,7 @@ pub(super) fn only_accepted(record: &str, found: &[String]) {
     assert!(
         new.is_empty(),
         "This breaks programs that were written for an earlier version. If it is meant, add these lines to \
-         crates/kvstore/tests/compat/accepted.txt below their reason, and tell users in docs/upgrading.md:\n{}",
+         crates/kvstore/tests/compat/accepted.txt below their reason, and tell users in docs/operations/upgrading.md:\n{}",
         new.join("\n")
     );
     assert!(unused.is_empty(), "accepted.txt has lines for differences that are not there:\n{}", unused.join("\n"));
