@@ -1,4 +1,4 @@
-//! Measures the figures of `docs/reliability.md` for latency, slow disks and failures of the leader. These tests take minutes and compare times, so they run only on
+//! Measures the figures of `docs/benchmarks.md` for latency, slow disks and failures of the leader. These tests take minutes and compare times, so they run only on
 //! request: `cargo test -p kvstore --test it cluster::faults::figures -- --ignored --nocapture`.
 
 #![expect(clippy::print_stdout, reason = "it reports what it measured")]
