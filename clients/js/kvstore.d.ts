@@ -278,7 +278,7 @@ export class KvError extends Error {
   readonly isRetryable?: boolean;
   /** Seconds that the server asked to wait. */
   readonly retryAfter?: number;
-  /** Of a 429, 503, 504 or 507: why, as docs/operations.md lists it. */
+  /** Of a 429, 503, 504 or 507: why, as docs/reference/errors.md lists it. */
   readonly reason?: string;
   /** Of `putMany`: the values that were stored before it. */
   readonly stored?: number;

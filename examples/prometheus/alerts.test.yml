@@ -65,7 +65,7 @@ tests:
           - exp_labels: { job: kvstore, instance: n1, kind: missing_writes }
             exp_annotations:
               summary: "The archive contains acknowledged writes that n1 does not have"
-              description: "The server runs on a stale volume, or another server uses the same archive. Follow docs/recovery.md."
+              description: "The server runs on a stale volume, or another server uses the same archive. Follow docs/operations/backup.md."
       - { eval_time: 5m, alertname: KvstoreArchiveProblem }
       - eval_time: 20m
         alertname: KvstoreArchiveProblem
@@ -253,7 +253,7 @@ tests:
           - exp_labels: { job: kvstore, instance: n1 }
             exp_annotations:
               summary: "n1 has diverged from its cluster, and acknowledged writes may be missing"
-              description: "Keep its data directory, and follow the procedure for the divergence alarm in docs/cluster.md."
+              description: "Keep its data directory, and follow the procedure for the divergence alarm in docs/operations/cluster.md."
 
   - name: one slow sync is silent, a slow disk is not
     interval: 1m

@@ -89,7 +89,7 @@ groups:
         expr: kvstore_archive_problem{kind="missing_writes"} == 1
         annotations:
           summary: "The archive contains acknowledged writes that {{ $labels.instance }} does not have"
-          description: "The server runs on a stale volume, or another server uses the same archive. Follow docs/recovery.md."
+          description: "The server runs on a stale volume, or another server uses the same archive. Follow docs/operations/backup.md."
 
       - alert: KvstoreArchiveProblem
         expr: kvstore_archive_problem{kind!~"objects_lost|missing_writes"} == 1
@@ -166,7 +166,7 @@ groups:
         expr: kvstore_cluster_diverged == 1
         annotations:
           summary: "{{ $labels.instance }} has diverged from its cluster, and acknowledged writes may be missing"
-          description: "Keep its data directory, and follow the procedure for the divergence alarm in docs/cluster.md."
+          description: "Keep its data directory, and follow the procedure for the divergence alarm in docs/operations/cluster.md."
 
       - alert: KvstoreNodeUnreachable
         # By the leader's view, so that one lost node is one alert.

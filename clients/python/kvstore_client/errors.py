@@ -38,7 +38,7 @@ class KvError(Exception):
         self.retry_after = retry_after
         self.errors = errors or []
         self.request_id = request_id
-        #: Of a 429, 503, 504 or 507: why, as docs/operations.md lists it.
+        #: Of a 429, 503, 504 or 507: why, as docs/reference/errors.md lists it.
         self.reason = reason
         #: Of `put_many`: the values that were stored before it.
         self.stored = 0

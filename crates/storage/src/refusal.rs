@@ -1,5 +1,5 @@
 //! Reasons for refusing a valid request, of all tiers. A reason's word is the answer's `reason`, the label of `kvstore_refusals_total`, a
-//! field of the log and a row in `docs/operations.md`, so its meaning never changes.
+//! field of the log and a row in `docs/reference/errors.md`, so its meaning never changes.
 
 use std::fmt;
 

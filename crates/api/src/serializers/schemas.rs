@@ -193,7 +193,7 @@ pub(crate) struct Problem {
     /// One for each fault of the body; at most 100.
     #[schema(required = false, nullable = false)]
     errors: Option<Vec<Fault>>,
-    /// On 429, 503, 504 and 507: why, as a word that keeps its meaning. Later versions add words; `docs/operations.md` explains each.
+    /// On 429, 503, 504 and 507: why, as a word that keeps its meaning. Later versions add words; `docs/reference/errors.md` explains each.
     #[schema(required = false, nullable = false, example = "too_many_requests")]
     reason: Option<String>,
     /// On every 5xx to a write.
