@@ -55,12 +55,12 @@ settings=/etc/kvstore/kvstore.env
 # Without a network the package lists are of no use, and apt would still read them.
 rm -r /var/lib/apt/lists
 
-# The first block of a kind below the line of the packaging page that begins so.
+# Prints the first code block of the given kind below a heading of packaging/README.md.
 block() {
-    awk -v title="**$2" -v fence="\`\`\`$1" 'index($0, title) == 1 { found = 1 } inside && $0 == "```" { exit } inside
+    awk -v title="### $2" -v fence="\`\`\`$1" 'index($0, title) == 1 { found = 1 } inside && $0 == "```" { exit } inside
         found && $0 == fence { inside = 1 }' /usr/share/doc/kvstore/packaging/README.md
 }
-# Types the commands below such a line.
+# Runs the commands below such a heading.
 follow() {
     title=$1
     eval "$(block sh "$title")"
@@ -114,7 +114,7 @@ journalctl --unit kvstore --priority err --output cat | grep "'lots'"
 sed -i '$d' "$settings"
 systemctl start kvstore
 
-follow 'Backups on a schedule'
+follow 'Schedule backups'
 for _ in $(seq 100); do
     # One that is being made ends with .partial.
     if kvstore check /media/backups/kvstore-*[0-9a-f]; then break; fi
@@ -122,9 +122,9 @@ for _ in $(seq 100); do
 done
 kvstore check /media/backups/kvstore-*[0-9a-f]
 
-follow 'Commands with the settings of the service'
+follow 'Run commands with the service settings'
 kvstore backup /media/backup-monday
-follow 'The data on another disk'
+follow 'Move the data to another disk'
 [ "$(kvstore get greeting)" = 'from the old version' ]
 [ -e /srv/kvstore/RESERVE ]
 
@@ -135,6 +135,6 @@ if systemctl is-active kvstore || [ -e /usr/bin/kvstore ] || [ -e /etc/kvstore ]
 # As on a new machine.
 rm -r /var/lib/kvstore /etc/systemd/system/kvstore.service.d
 apt-get install -qq /packages/new/*.deb >/dev/null
-follow 'A backup onto a new machine'
+follow 'Restore a backup on a new machine'
 [ "$(kvstore get greeting)" = 'from the old version' ]
 END
