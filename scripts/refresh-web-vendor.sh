@@ -68,7 +68,11 @@ cp "$fetched/htm/LICENSE" "$vendor/preact/LICENSE"
 cp "$fetched/preact/LICENSE" "$vendor/preact/preact.LICENSE.txt"
 
 cat >"$vendor/README.md" <<END
-Swagger UI $swagger_ui (Apache-2.0), ReDoc $redoc (MIT) and htm $htm (Apache-2.0) with Preact (MIT) from npm, put here by \`scripts/refresh-web-vendor.sh\`. Do not edit by hand.
-Left out: source maps and builds that are not used. Changed: references to source maps, and the address of ReDoc's logo.
+This directory contains Swagger UI $swagger_ui (Apache-2.0), ReDoc $redoc (MIT), and
+htm $htm (Apache-2.0) bundled with Preact (MIT). Do not edit these files, because
+\`scripts/refresh-web-vendor.sh\` downloads them from npm and overwrites them.
+
+The script omits source maps and unused builds. It also changes the references to source maps and
+the URL of ReDoc's logo.
 END
 du -sh "$vendor"
