@@ -154,12 +154,12 @@ mod tests {
 
     #[test]
     fn each_command_is_found_by_its_name_and_is_on_the_page() {
-        let page = include_str!("../../../../docs/redis.md");
+        let page = include_str!("../../../../docs/guides/redis.md");
         let list = page.split("\n## ").find(|section| section.starts_with("Commands")).unwrap();
         for spec in SPECS {
             let name = spec.name.to_uppercase();
             assert_eq!(TABLE.find(name.as_bytes()).map(|(_, found)| found.name), Some(spec.name));
-            assert!(list.contains(&format!("`{name}`")), "docs/redis.md does not list {name}");
+            assert!(list.contains(&format!("`{name}`")), "docs/guides/redis.md does not list {name}");
         }
     }
 }

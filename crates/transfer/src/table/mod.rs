@@ -1,6 +1,6 @@
 //! The conventions of CSV that export and import share, so that entries survive a spreadsheet: guards, numbers, and the cells of members.
 //!
-//! `docs/tables.md` describes them. The data browser follows them too, and `crates/kvstore/tests/tables.json` holds both to the same cases.
+//! `docs/guides/import-export.md` describes them. The data browser follows them too, and `crates/kvstore/tests/tables.json` holds both to the same cases.
 
 pub(crate) mod guard;
 pub(crate) mod member;

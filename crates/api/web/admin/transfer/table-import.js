@@ -1,4 +1,4 @@
-// The rows of a table as entries. `docs/tables.md` has the rules, and `crates/kvstore/tests/tables.json` the cases that this shares
+// The rows of a table as entries. `docs/guides/import-export.md` has the rules, and `crates/kvstore/tests/tables.json` the cases that this shares
 // with `kvstore import`.
 
 import { base64OfText } from "../bytes.js";

@@ -1,4 +1,4 @@
-//! Random commands, valid and not. They keep clear of the deviations that docs/redis.md names, and of nothing else: no string is read
+//! Random commands, valid and not. They keep clear of the deviations that docs/guides/redis.md names, and of nothing else: no string is read
 //! from a hash, no script writes before it fails, no watched key is absent, and fractions have an exact binary form.
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};

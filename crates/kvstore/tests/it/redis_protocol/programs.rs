@@ -95,7 +95,7 @@ fn commands_of_rails_aspnet_spring_and_php_are_answered() {
 #[test]
 fn the_first_example_of_the_page_prints_what_it_says() {
     let (server, _dir) = start(&[]);
-    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/redis.md")).expect("the page");
+    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/redis.md")).expect("the page");
     let block = |fence: &str| page.split(fence).nth(1).and_then(|rest| rest.split("```").next()).expect("a block");
     let script = block("```sh\n").replace("6379", &port(&server).to_string()).replace("http://127.0.0.1:8000", &server.url);
     let mut shell = Command::new("bash");
