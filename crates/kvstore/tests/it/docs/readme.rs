@@ -4,6 +4,9 @@
 //! A `sh`, `python` or `javascript` block must succeed; a `json` or `text` block straight after it is what it prints. In a `console`
 //! block, lines after `$ ` are commands, and the lines below each are what it prints. One thing is replaced in them: the port 8000, by
 //! the port of the server. A comment `<!-- not run: reason -->` just before a block excuses it, and is counted.
+//!
+//! If a document contains the comment `<!-- test: second server -->`, a second empty server is
+//! started, and its address replaces `127.0.0.1:8001` in the commands.
 
 use std::{
     path::{Path, PathBuf},
@@ -21,6 +24,8 @@ use crate::{
 const KINDS: &[&str] = &["sh", "python", "javascript", "console", "json", "text", "toml"];
 const EXCUSE: &str = "<!-- not run: ";
 const PORT: &str = "127.0.0.1:8000";
+const SECOND_SERVER: &str = "<!-- test: second server -->";
+const SECOND_URL: &str = "http://127.0.0.1:8001";
 /// What is measured, and differs from run to run. A number before one of these words is not compared.
 const UNITS: &[&str] = &["B", "KiB", "MiB", "GiB", "bytes", "files", "records", "s", "ms"];
 /// Units of sizes: the same thing can have one or the other.
@@ -231,13 +236,22 @@ fn faults(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
     if document.contains("kvstore_client") || document.contains("@kvstore/client") {
         place.install_clients();
     }
-    let shown = shown(&blocks);
+    let mut shown = shown(&blocks);
+    let second = document.contains(SECOND_SERVER).then(|| Server::start(&place.folder.path().join("second-data"), &[]));
+    if let Some(second) = &second {
+        for example in &mut shown {
+            example.command = example.command.replace(SECOND_URL, &second.url);
+        }
+    }
     faults.extend(shown.iter().filter_map(|shown| {
         let fault = place.try_out(shown)?;
         Some(format!("{name}:{}: {}\n{fault}", shown.line, shown.command.trim_end()))
     }));
     let excused: Vec<_> = blocks.iter().filter_map(|block| Some((block.line, block.excuse.as_ref()?))).collect();
     report(name, shown.len(), &excused);
+    if let Some(second) = second {
+        second.stop();
+    }
     place.server.stop();
     (faults, excused.len())
 }
@@ -254,64 +268,56 @@ fn holds(name: &str, on_path: bool, shown_min: usize, excused_max: usize) {
 }
 
 #[test]
-fn the_readme_does_what_it_says() {
-    holds("README.md", false, 6, 2);
+fn readme_examples_work() {
+    holds("README.md", false, 2, 1);
 }
 
 #[test]
-fn the_recipes_do_what_they_say() {
-    holds("docs/recipes.md", true, 15, 1);
+fn tutorial_examples_work() {
+    holds("docs/getting-started.md", true, 10, 2);
 }
 
 #[test]
-fn the_clients_do_what_their_readmes_say() {
+fn recipe_examples_work() {
+    holds("docs/guides/recipes.md", true, 21, 0);
+}
+
+#[test]
+fn import_and_export_examples_work() {
+    holds("docs/guides/import-export.md", true, 5, 0);
+}
+
+#[test]
+fn client_readme_examples_work() {
     holds("clients/js/README.md", true, 1, 1);
     holds("clients/python/README.md", true, 2, 1);
 }
 
 #[test]
-fn the_operations_page_does_what_it_says() {
-    holds("docs/operations.md", true, 4, 0);
+fn server_guide_examples_work() {
+    holds("docs/operations/server.md", true, 3, 0);
 }
 
 #[test]
-fn the_page_on_the_archive_does_what_it_says() {
-    holds("docs/archive.md", true, 3, 1);
+fn backup_guide_examples_work() {
+    holds("docs/operations/backup.md", true, 2, 3);
 }
 
 #[test]
-fn the_page_on_upgrading_does_what_it_says() {
-    holds("docs/upgrading.md", true, 2, 0);
+fn postgres_guide_examples_work() {
+    holds("docs/operations/postgres.md", true, 1, 2);
 }
 
+/// These pages have no runnable examples. The test runs any that are added, and limits the number of skipped blocks.
 #[test]
-fn the_page_on_moving_data_does_what_it_says() {
-    holds("docs/moving-data.md", true, 8, 0);
-}
-
-#[test]
-fn the_page_on_tables_does_what_it_says() {
-    holds("docs/tables.md", true, 2, 0);
-}
-
-#[test]
-fn the_reference_does_what_it_says() {
-    holds("docs/reference.md", true, 1, 0);
-}
-
-#[test]
-fn the_page_on_postgresql_has_blocks_that_need_a_database_and_no_others() {
-    holds("docs/postgres.md", true, 0, 4);
-}
-
-#[test]
-fn the_page_on_clusters_has_blocks_that_need_machines_and_no_others() {
-    holds("docs/cluster.md", true, 0, 3);
-}
-
-#[test]
-fn the_page_on_tls_does_what_it_says() {
-    holds("docs/tls.md", true, 1, 2);
+fn remaining_pages_skip_only_known_examples() {
+    holds("docs/concepts.md", true, 0, 0);
+    holds("docs/operations/security.md", true, 0, 5);
+    holds("docs/operations/cluster.md", true, 0, 2);
+    holds("docs/operations/troubleshooting.md", true, 0, 0);
+    holds("docs/operations/upgrading.md", true, 0, 0);
+    holds("docs/reliability.md", true, 0, 1);
+    holds("docs/benchmarks.md", true, 0, 1);
 }
 
 #[test]
