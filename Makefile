@@ -8,24 +8,24 @@ BIN := $(or $(CARGO_TARGET_DIR),target)/release
 .DEFAULT_GOAL := help
 .PHONY: help deps deps-test build tools package run test lint fmt docs bench bench-redis bench-large bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-spreadsheet models fuzz-api
 
-help: ## Show the commands
+help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
 
-deps: ## Install what building needs and this machine lacks (Debian), and compile RocksDB once
+deps: ## Install missing build dependencies (Debian) and compile RocksDB once
 	@scripts/install-deps.sh build
 	@scripts/build-rocksdb.sh
 
-deps-test: ## The same for tests, benchmark and torture
+deps-test: ## Install the dependencies of the tests, benchmarks and fault tests
 	@scripts/install-deps.sh test
 	@scripts/build-rocksdb.sh
 
-build: deps ## Build the optimised server
+build: deps ## Build the server in release mode
 	$(RELEASE) -p kvstore
 
 tools: deps-test
 	$(RELEASE) -p kvstore -p kvstore-bench -p kvstore-torture
 
-package: ## Make a Debian package, a tarball for Linux with glibc 2.28 or newer, and the clients in target/package
+package: ## Build a Debian package, a Linux tarball (glibc 2.28 or newer) and the clients in target/package
 	@scripts/install-deps.sh package
 	@scripts/package.sh "$$(scripts/build-portable.sh)" "$(dir $(BIN))package"
 	@scripts/package-clients.sh "$(dir $(BIN))package"
@@ -33,10 +33,10 @@ package: ## Make a Debian package, a tarball for Linux with glibc 2.28 or newer,
 run: build ## Serve on http://127.0.0.1:8000 with the data in ./kvstore-data
 	exec $(BIN)/kvstore serve
 
-test: deps-test ## Format check, lints, tests, docs, the example and a short torture run
+test: deps-test ## Run the format check, lints, documentation build, tests and short fault tests
 	@scripts/test.sh
 
-lint: deps ## Lints, with warnings as errors
+lint: deps ## Run Clippy with warnings as errors
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 
 fmt: ## Format the code
@@ -48,25 +48,25 @@ docs: deps ## Build the API documentation
 bench: tools ## Measure the server against its peers on this machine
 	$(BIN)/kvstore-bench --svg $(BIN)/rates.svg
 
-bench-redis: build deps-test ## Measure Redis's protocol beside a real Redis, with pipelines of 1, 16 and 64
+bench-redis: build deps-test ## Compare the Redis port with a real Redis, using pipelines of 1, 16 and 64
 	scripts/bench-redis.sh $(BIN)/kvstore
 
 bench-large: tools ## Measure 16 million entries under a memory cap of 1 GiB
 	$(BIN)/kvstore-bench large
 
-bench-archive: tools ## Measure a restore of 2 GB and 3.6 million writes, and the rates with an archive
+bench-archive: tools ## Measure a restore of 2 GB and 3.6 million writes, and throughput with archiving enabled
 	$(BIN)/kvstore-bench archive
 
 # The tool exits with 3 where a part could not run; make says "Error 3" then, and itself always exits with 2.
-torture: tools ## 200 kill -9 cycles, histories, power loss, I/O errors, a stalled sync, full disks, the archive
+torture: tools ## Test one node with 200 kill -9 cycles, power loss, disk faults and archive faults
 	$(BIN)/kvstore-torture full --cycles 200
 
 # KVSTORE_TEST_DATABASE_URL names a database of your own, WHOSE ENTRIES ARE DELETED. It is not broken, only nodes and Redis are, so make
 # says "Error 3".
-torture-postgres: tools ## 50 restarts of PostgreSQL, and Redis, nodes and links that break
+torture-postgres: tools ## Test 50 PostgreSQL restarts, and failures of Redis, nodes and connections
 	$(BIN)/kvstore-torture postgres
 
-torture-cluster: tools ## Failovers, and rounds of faults, of clusters of three and five nodes; then of servers with deliberate faults
+torture-cluster: tools ## Inject faults into clusters of three and five nodes, and check that deliberate bugs are caught
 	$(BIN)/kvstore-torture cluster
 	$(BIN)/kvstore-torture cluster --nodes 5 --failovers 0 --handovers 0
 	cargo build --locked -p kvstore --features mutants --target-dir $(BIN)/../mutants
@@ -74,22 +74,22 @@ torture-cluster: tools ## Failovers, and rounds of faults, of clusters of three 
 
 # FROM names the commit to upgrade from; the default is the last release.
 FROM ?= 3701b02
-test-upgrade: deps-test ## A cluster of an earlier commit is upgraded node by node, under writes
+test-upgrade: deps-test ## Test a rolling upgrade from an earlier commit under write load
 	rm -rf $(BIN)/../earlier/tree && mkdir -p $(BIN)/../earlier/tree && git archive $(FROM) | tar -x -C $(BIN)/../earlier/tree
 	cd $(BIN)/../earlier/tree && CARGO_TARGET_DIR=../target $(MAKE) build
 	KVSTORE_TEST_EARLIER_BINARY=$(abspath $(BIN)/../earlier/target/release/kvstore) cargo test --locked -p kvstore --test it cluster::upgrade -- --ignored --nocapture
 
-test-ha: tools ## 10 failovers of PostgreSQL under Patroni
+test-ha: tools ## Test 10 PostgreSQL failovers under Patroni
 	$(BIN)/kvstore-torture ha --failovers 10
 
-test-spreadsheet: deps ## Have LibreOffice open and save exports, and renew the fixtures that make test imports
+test-spreadsheet: deps ## Regenerate the CSV fixtures by opening and saving exports in LibreOffice
 	scripts/install-deps.sh spreadsheet
 	cargo test --locked -p kvstore --test it transfer::spreadsheet:: -- --ignored
 	cargo test --locked -p kvstore --test it transfer::spreadsheet::
 
-models: deps ## Check the models of protocols within wider bounds than make test
+models: deps ## Run the protocol model checks with larger bounds than make test uses
 	cargo test --locked -p kvstore-models -- --ignored --nocapture --test-threads 1
 
-fuzz-api: deps-test ## Many more generated requests against the OpenAPI document than make test
+fuzz-api: deps-test ## Fuzz the API against its OpenAPI document for longer than make test does
 	cargo build --locked -p kvstore
 	@scripts/schemathesis.sh 3000

@@ -48,7 +48,7 @@ end() {
     if [ "$signal" = KILL ]; then kill -KILL -- "-$pid" 2>/dev/null || true; else kill -s "$signal" "$pid" 2>/dev/null || true; fi
     while kill -0 "$pid" 2>/dev/null; do
         if [ $SECONDS -ge $deadline ]; then
-            say "$name does not end; it is killed"
+            say "$name did not exit, so it is being killed"
             kill -KILL -- "-$pid" 2>/dev/null || true
             deadline=$((SECONDS + 40))
         fi
@@ -62,7 +62,7 @@ wait_for() {
     local what=$1 deadline=$((SECONDS + $2))
     shift 2
     until "$@" >/dev/null 2>&1; do
-        [ $SECONDS -lt $deadline ] || { say "$what: not in time; the logs are in $work/log"; return 1; }
+        [ $SECONDS -lt $deadline ] || { say "timed out waiting for $what; the logs are in $work/log"; return 1; }
         sleep 0.1
     done
 }

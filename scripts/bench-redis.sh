@@ -49,7 +49,7 @@ for port in "$ours" "$theirs"; do
         redis-cli -h 127.0.0.1 -p "$port" --pipe >/dev/null
 done
 
-printf '| Load | Pipeline | kvstore, a second | Redis, a second | Ratio | Lowest, highest |\n|---|---|---|---|---|---|\n'
+printf '| Load | Pipeline | kvstore, requests/s | Redis, requests/s | Ratio | Lowest, highest |\n|---|---|---|---|---|---|\n'
 for test in GET SET; do
     for pipeline in 1 16 64; do
         # A first run says how many requests take Redis the time of a round.

@@ -34,7 +34,7 @@ env "$headers" ROCKSDB_LIB_DIR="$rocksdb" PKG_CONFIG_PATH="$rocksdb" PKG_CONFIG_
 binary=$target/$host/release/kvstore
 newest=$(objdump -T "$binary" | grep -o 'GLIBC_[0-9.]*' | sort -uV | tail -n 1)
 if [ "$(printf '%s\n' "GLIBC_$glibc" "$newest" | sort -V | tail -n 1)" != "GLIBC_$glibc" ]; then
-    printf '%s needs %s; at most GLIBC_%s was wanted\n' "$binary" "$newest" "$glibc" >&2
+    printf '%s needs %s; the limit is GLIBC_%s\n' "$binary" "$newest" "$glibc" >&2
     exit 1
 fi
 if objdump -p "$binary" | grep 'NEEDED.*libstdc++' >&2; then

@@ -21,7 +21,7 @@ version=$(grep -A1 '^name = "librocksdb-sys"$' Cargo.lock | sed -n 's/^version =
 name=rocksdb-$version-lz4-zstd-O2-crc
 named=$(sed -n 's|^ROCKSDB_LIB_DIR = .*value = "\.cargo/made-by-make-deps/\([^"]*\)".*|\1|p' .cargo/config.toml)
 if [ "$named" != "$name" ]; then
-    say "Cargo.lock and scripts/build-rocksdb.sh ask for $name, .cargo/config.toml names $named: write the new name there"
+    say "Cargo.lock and scripts/build-rocksdb.sh require $name, but .cargo/config.toml has $named; update .cargo/config.toml"
     exit 1
 fi
 

@@ -23,7 +23,7 @@ value() { sed -n "s/^$1=//p" packaging/kvstore.service; }
 [ "$(value StartLimitBurst)" -ge 50 ]
 complaints=$(systemd-analyze verify --man=no "$work/kvstore.service" 2>&1)
 if [ -n "$complaints" ]; then
-    printf 'systemd does not take packaging/kvstore.service as it is:\n%s\n' "$complaints" >&2
+    printf 'systemd rejects packaging/kvstore.service:\n%s\n' "$complaints" >&2
     exit 1
 fi
 systemd-analyze security --offline=true --threshold="$exposure_max" --no-pager packaging/kvstore.service 2>/dev/null | tail -n 1

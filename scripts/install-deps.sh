@@ -30,7 +30,7 @@ fi
 say() { printf '== %s\n' "$*" >&2; }
 
 if ! command -v apt-get >/dev/null; then
-    say "this machine has no apt-get; install what answers to these Debian packages: ${packages[*]}"
+    say "this machine has no apt-get; install the equivalents of these Debian packages: ${packages[*]}"
     command -v clang >/dev/null && command -v c++ >/dev/null && command -v curl >/dev/null
 else
     as_root=()
@@ -69,6 +69,6 @@ else
 fi
 
 if ! command -v cargo >/dev/null && [ ! -x "$HOME/.cargo/bin/cargo" ]; then
-    say "Rust is missing: install it from https://rustup.rs, then start again"
+    say "Rust is missing: install it from https://rustup.rs, then try again"
     exit 1
 fi

@@ -34,7 +34,7 @@ for example in examples/prometheus examples/grafana; do
     if [ -d "$example" ]; then cp -r "$example" "$tree/examples"; fi
 done
 maintainer=$(sed -n 's/^Maintainer: //p' packaging/debian/control)
-printf 'kvstore (%s) unstable; urgency=medium\n\n  * CHANGELOG.md, beside this file, tells what is new.\n\n -- %s  %s\n' \
+printf 'kvstore (%s) unstable; urgency=medium\n\n  * See CHANGELOG.md in this directory for the changes.\n\n -- %s  %s\n' \
     "$version" "$maintainer" "$(date -R)" >"$tree/debian/changelog"
 (cd "$tree" && DEB_BUILD_OPTIONS=noautodbgsym dpkg-buildpackage --build=binary --no-sign >"$work/log" 2>&1) || { cat "$work/log" >&2; exit 1; }
 mv "$work"/kvstore_*.deb "$folder"

@@ -57,7 +57,7 @@ if [ "$found" != 1 ]; then
     exit 1
 fi
 sed -i "s|$logo|data:,|" "$vendor/redoc/redoc.standalone.js"
-printf '   the logo of another host is taken out of %s\n' "$vendor/redoc/redoc.standalone.js"
+printf '   removed the externally hosted logo from %s\n' "$vendor/redoc/redoc.standalone.js"
 
 printf '== htm %s with Preact\n' "$htm"
 fetch htm "$htm"

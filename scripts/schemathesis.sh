@@ -78,7 +78,7 @@ schemathesis=$(realpath "$venv")/bin/schemathesis
     --max-examples "$examples" --seed 20261124 --generation-database none --workers 1 --continue-on-failure --no-color) || status=$?
 
 if ! kill -0 "$server" 2>/dev/null; then
-    say "the server ended by itself: $(tail -n 20 "$work/server.log")"
+    say "the server exited unexpectedly: $(tail -n 20 "$work/server.log")"
     status=1
 fi
 exit "$status"

@@ -65,9 +65,9 @@ class RunIsLongEnough:
             self.succeeded.add(case.operation.label)
 
     def after_run(self, ctx):
-        print(f"\n{len(self.cases)} requests to {len(self.documented)} operations were answered and checked.")
+        print(f"\n{len(self.cases)} requests to {len(self.documented)} operations were sent and checked.")
         if len(self.cases) < self.cases_min:
-            raise AssertionError(f"only {len(self.cases)} requests were made; {self.cases_min} are wanted: raise EXAMPLES")
+            raise AssertionError(f"only {len(self.cases)} requests were made; {self.cases_min} are required; raise EXAMPLES")
         never = sorted(self.documented - self.succeeded)
         if never:
             raise AssertionError("these operations never succeeded: " + ", ".join(never))

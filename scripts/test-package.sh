@@ -10,7 +10,7 @@ target=$(realpath "${CARGO_TARGET_DIR:-target}")
 debian=$target/debian-bookworm
 
 if [ ! -e "$debian" ]; then
-    printf '== making a Debian in %s\n' "$debian" >&2
+    printf '== creating a Debian root file system in %s\n' "$debian" >&2
     "${as_root[@]}" rm -rf "$debian.part"
     "${as_root[@]}" debootstrap --variant=minbase --include=systemd-sysv,dbus bookworm "$debian.part" >"$target/debootstrap.log" 2>&1 ||
         { tail "$target/debootstrap.log" >&2; exit 1; }

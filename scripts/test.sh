@@ -19,7 +19,7 @@ finish() {
     if [ -n "$beside" ]; then
         kill -TERM -- "-$beside" 2>/dev/null || true
         wait "$beside" 2>/dev/null || true
-        printf '\n== what ran beside the lints\n'
+        printf '\n== output of the steps that ran in parallel with the lints\n'
         cat "$work/output"
     fi
     printf '\n== summary\n'

@@ -194,7 +194,7 @@ export class KvStore {
 
   async revokeToken(name, options = {}) {
     check(options, CALL);
-    if (typeof name !== "string" || !/^[\w-]+$/.test(name)) throw new TypeError(`${JSON.stringify(name)} is not the name of a token`);
+    if (typeof name !== "string" || !/^[\w-]+$/.test(name)) throw new TypeError(`${JSON.stringify(name)} is not a valid token name`);
     return (await this.#transport.send("DELETE", `tokens/${name}/`, { absent: "token-not-found" }, options)) !== null;
   }
 
@@ -269,7 +269,7 @@ function recordOf(wire) {
 /** An entry that must be about this key. */
 function entryAt(key, answer) {
   if (answer && answer.key !== key) {
-    const detail = `the answer about ${JSON.stringify(key)} names the key ${JSON.stringify(answer.key)}; does a proxy rewrite paths?`;
+    const detail = `the response for ${JSON.stringify(key)} contains the key ${JSON.stringify(answer.key)}; check whether a proxy rewrites paths`;
     throw new KvError(detail, { code: "bad-answer", detail });
   }
   return entryOf(answer);

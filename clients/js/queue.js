@@ -107,7 +107,7 @@ export class Queue {
     const { task, attempts: earlier = 0 } = entry.value ?? {};
     const job = { id: idOf(key), attempt: earlier + entry.version - 1, signal };
     try {
-      if (job.attempt > attempts) throw new Error("its last worker ended without a result");
+      if (job.attempt > attempts) throw new Error("the job's last worker stopped without a result");
       await handle(task, job);
     } catch (error) {
       const delayMs = Math.min(firstDelayMs * 2 ** Math.min(job.attempt - 1, 32), BACKOFF_MS_MAX);

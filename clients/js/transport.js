@@ -104,11 +104,11 @@ async function exchange(fetch, url, init, absent) {
 function unanswered(url, cause, isLate) {
   const system = cause?.cause ?? cause ?? {};
   const isUntrusted = UNTRUSTED.test(system.code);
-  const reason = isLate ? "it took too long" : system.message || system.code;
-  const advice = isUntrusted ? "; check the URL, and name a private authority in NODE_EXTRA_CA_CERTS" : "";
+  const reason = isLate ? "the request timed out" : system.message || system.code;
+  const advice = isUntrusted ? "; check the URL, and specify a private CA certificate in NODE_EXTRA_CA_CERTS" : "";
   const outcome = isUntrusted || UNSENT.test(system.code) || system.syscall === "connect" ? "not_applied" : "unknown";
   const members = { code: isLate ? "timeout" : "unreachable", outcome, isRetryable: !isUntrusted, cause };
-  return new KvError(`no answer from ${url}: ${reason}${advice}`, members);
+  return new KvError(`no response from ${url}: ${reason}${advice}`, members);
 }
 
 function refused(url, response, said) {
@@ -117,7 +117,7 @@ function refused(url, response, said) {
   const members = {
     status,
     code: isProblem ? said.type.slice(PROBLEM.length) : "bad-answer",
-    detail: isProblem ? said.detail : `${url} answers with HTTP ${status || "redirect"}, and not as kvstore does; is the URL right?`,
+    detail: isProblem ? said.detail : `${url} returned HTTP ${status || "redirect"}, but not a kvstore response; check the URL`,
     outcome: said?.outcome ?? (status >= 500 || response.ok ? "unknown" : "not_applied"),
     isRetryable: RETRYABLE.includes(status),
     retryAfter: retryAfter(response.headers),
@@ -157,7 +157,7 @@ function baseOf(text) {
     url = {};
   }
   if (!/^https?:$/.test(url.protocol) || url.username || url.search || url.hash) {
-    throw new TypeError(`${JSON.stringify(text)} is not the URL of a server; write it as http://host:port`);
+    throw new TypeError(`${JSON.stringify(text)} is not a valid server URL; use the format http://host:port`);
   }
   return url.href.replace(/\/+$/, "").replace(/\/kv-store\/v1$/, "");
 }

@@ -35,7 +35,7 @@ export function toJson(document) {
     const given = this[name];
     const isNoNumber = typeof given === "number" && !Number.isFinite(given);
     if (isNoNumber || bytesOf(given) || isOpaque(value)) {
-      throw new TypeError(`JSON has no form for ${isNoNumber ? given : `the ${given.constructor.name}`} in ${name || "the value"}`);
+      throw new TypeError(`JSON cannot represent ${isNoNumber ? given : `the ${given.constructor.name}`} in ${name || "the value"}`);
     }
     return value;
   });
@@ -54,7 +54,7 @@ export function wireValue(value) {
   const bytes = bytesOf(value);
   if (bytes) return { value: toBase64(bytes), encoding: "base64" };
   if (["undefined", "function", "symbol"].includes(typeof value)) {
-    throw new TypeError(`a value is a text, bytes or JSON; got ${typeof value}`);
+    throw new TypeError(`a value must be a string, bytes or JSON; got ${typeof value}`);
   }
   return { value };
 }

@@ -10,10 +10,10 @@ const tries = kv.limiter("login", { limit: 5, windowMs: 60_000 });
 const hash = (password, salt = randomUUID()) => `${salt}:${scryptSync(password, salt, 32).toString("hex")}`;
 
 async function logIn({ name, password }) {
-  if (!/^\w{1,50}$/.test(name)) return [400, "A name has letters and digits."];
+  if (!/^\w{1,50}$/.test(name)) return [400, "A name may contain only letters and digits."];
   if (!(await tries.hit(name)).allowed) return [429, "Too many tries; wait a minute."];
   const user = (await kv.get(`user:${name}`)) ?? (!flags.closed && (await kv.put(`user:${name}`, hash(password), { ifAbsent: true })));
-  if (!user) return [403, "There are no new accounts at the moment."];
+  if (!user) return [403, "Registration is currently closed."];
   if (hash(password, user.value.split(":")[0]) !== user.value) return [403, "The password is wrong."];
   const session = randomUUID();
   await kv.put(`session:${session}`, { name }, { ttl: 1800 });

@@ -80,7 +80,7 @@ up() {
     for port in "$node_1" "$node_2"; do
         say "kvstore on http://127.0.0.1:$port"
     done
-    say "the primary is $(primary); HAProxy leads to it on port $front"
+    say "the primary is $(primary); HAProxy forwards to it on port $front"
 }
 
 follows() { member_is "$1" primary || member_is "$1" replica; }
@@ -121,6 +121,6 @@ clean) down; rm -rf -- "$work" ;;
 primary) primary ;;
 kill-primary) kill_primary ;;
 revive) revive "${2:?a name}" ;;
-members) for name in "${members[@]}"; do echo "$name $(curl -s -m 2 "http://127.0.0.1:$(rest_port "$name")/patroni" || echo 'does not answer')"; done ;;
+members) for name in "${members[@]}"; do echo "$name $(curl -s -m 2 "http://127.0.0.1:$(rest_port "$name")/patroni" || echo 'does not respond')"; done ;;
 *) die "usage: $0 up | down | clean | primary | kill-primary | revive NAME | members" ;;
 esac

@@ -20,8 +20,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n1, operation: put_value, status: "503" }
             exp_annotations:
-              summary: "n1 refuses put_value with 503"
-              description: "507: the disk has no room. 503: too much is under way, or what keeps the data can't be reached."
+              summary: "n1 is rejecting put_value with 503"
+              description: "Status 507 means that the disk is full. Status 503 means that the node is overloaded or cannot reach its storage."
 
   - name: a short outage of the archive's storage is silent, a long one is not
     interval: 1m
@@ -35,8 +35,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n1 }
             exp_annotations:
-              summary: "A restore of n1 would lack the last 6m 0s"
-              description: "`archive.problem` in its health says why. Without one, more is written than the line to the storage carries."
+              summary: "A restore of n1 would lose the last 6m 0s"
+              description: "`archive.problem` in the health response describes the cause. If it is empty, the write rate exceeds the upload bandwidth."
       - { eval_time: 16m, alertname: KvstoreArchiveBehind }
 
   - name: lost objects and missing writes fire at once, and other archive problems fire if they last
@@ -114,8 +114,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n2 }
             exp_annotations:
-              summary: "n2 leads without --archive, so nothing is archived"
-              description: "Give the same --archive to all nodes."
+              summary: "n2 is the leader but has no --archive, so nothing is archived"
+              description: "Set the same --archive on all nodes."
 
   - name: the only node that makes backups is gone
     interval: 1m
@@ -129,8 +129,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: kvstore }
             exp_annotations:
-              summary: "No node of kvstore makes backups any more"
-              description: "Start the node that made them. In a cluster, give --backup-dir to all nodes."
+              summary: "No node of kvstore is creating backups"
+              description: "Start the node that created them. In a cluster, set --backup-dir on all nodes."
 
   - name: one of two nodes that make backups is gone
     interval: 1m
@@ -155,8 +155,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n1 }
             exp_annotations:
-              summary: "The certificate of n1 ends within a week, or has ended"
-              description: "Replace its files: clients and other nodes refuse an expired certificate."
+              summary: "The certificate of n1 expires within a week or has expired"
+              description: "Replace the certificate files, because clients and other nodes reject an expired certificate."
 
   - name: an election is silent, a lost majority is not
     interval: 1m
@@ -171,7 +171,7 @@ tests:
           - exp_labels: { job: kvstore, instance: n1 }
             exp_annotations:
               summary: "n1 has no leader"
-              description: "Bring a majority of the nodes back. Until then it serves ?consistency=stale alone, and not through a proxy that asks /readyz."
+              description: "Restore a majority of the nodes. Until then, the node serves only reads with ?consistency=stale, and proxies that check /readyz do not route to it."
 
   - name: a restart is silent, a lost node is one alert
     interval: 1m
@@ -196,15 +196,15 @@ tests:
         exp_alerts:
           - exp_labels: { job: kvstore }
             exp_annotations:
-              summary: "The next failure of a node stops the writes of kvstore"
-              description: "`kvstore cluster status` names the node that is missing, and why."
+              summary: "One more node failure will stop writes to kvstore"
+              description: "`kvstore cluster status` shows which node is missing and why."
       - eval_time: 10m
         alertname: KvstoreNodeUnreachable
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n1, node: n3 }
             exp_annotations:
-              summary: "The leader n1 does not reach n3"
-              description: "Look at that node, its address, its certificate and the firewall."
+              summary: "The leader n1 cannot reach n3"
+              description: "Check that node, its address, its certificate and the firewall."
 
   - name: a node stays behind
     interval: 1m
@@ -223,7 +223,7 @@ tests:
           - exp_labels: { job: kvstore, instance: n1, node: n3 }
             exp_annotations:
               summary: "n3 is 20000 entries behind"
-              description: "It gets a copy of the data, or its disk is full or slow: see `kvstore cluster status`."
+              description: "The node is receiving a Raft snapshot, or its disk is full or slow. See `kvstore cluster status`."
 
   - name: a rolling restart is silent, a restless lead is not
     interval: 1m
@@ -237,8 +237,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: kvstore }
             exp_annotations:
-              summary: "The leader of kvstore changes again and again"
-              description: "Look for a slow disk, lost packets, or a node without enough processor time."
+              summary: "The leader of kvstore keeps changing"
+              description: "Look for a slow disk, lost packets, or a node without enough CPU time."
 
   - name: a diverged node alerts at once
     interval: 1m
@@ -267,8 +267,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n1 }
             exp_annotations:
-              summary: "A sync of the log takes 400ms at n1"
-              description: "Writes and elections wait for it once another node is gone. Look at its disk."
+              summary: "A log sync takes 400ms on n1"
+              description: "If another node fails, writes and elections will wait for this one. Check its disk."
 
   - name: a node was added in place of a replacement
     interval: 1m
@@ -282,5 +282,5 @@ tests:
         exp_alerts:
           - exp_labels: { job: kvstore }
             exp_annotations:
-              summary: "kvstore has an even number of voting nodes, and is no safer than with one less"
+              summary: "kvstore has an even number of voting nodes, which tolerates no more failures than one node fewer"
               description: "Remove the node that was replaced (`kvstore cluster remove`), or add one."

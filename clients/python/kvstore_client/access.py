@@ -60,7 +60,7 @@ def tokens(options: Options) -> Flow[list[Token]]:
 
 def revoke_token(options: Options, name: str) -> Flow[bool]:
     if not re.fullmatch(r"[A-Za-z0-9_-]+", name):
-        raise ValueError(f"{name!r} is not the name of a token")
+        raise ValueError(f"{name!r} is not a valid token name")
     return (yield from send(options, Request("DELETE", f"tokens/{name}/", absent="token-not-found"))) is not None
 
 

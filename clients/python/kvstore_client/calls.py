@@ -225,7 +225,7 @@ def _entry_at(key: str, wire: Any) -> Entry[Any] | None:
         return None
     name = wire.get("key") if isinstance(wire, dict) else None
     if name != key:
-        raise KvError(f"the answer about {key!r} names the key {name!r}; does a proxy rewrite paths?", code="bad-answer")
+        raise KvError(f"the response for {key!r} contains the key {name!r}; check whether a proxy rewrites paths", code="bad-answer")
     return entry_of(wire)
 
 

@@ -36,7 +36,7 @@ class Connections:
 
     def __reduce__(self) -> tuple[Any, ...]:
         if isinstance(self._verify, ssl.SSLContext):
-            raise TypeError("an SSLContext can't be pickled; give verify= the path of a PEM file")
+            raise TypeError("an SSLContext can't be pickled; set verify= to the path of a PEM file")
         return Connections, (self.base, self._token, self._verify)
 
     def pool(self) -> httpx.Client:

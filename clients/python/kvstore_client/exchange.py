@@ -110,7 +110,7 @@ def target_of(path: str, query: Mapping[str, Any]) -> str:
 def base_of(url: str) -> str:
     parsed = re.fullmatch(r"(https?://[^/?#@\s]+(?:/[^?#\s]*)?)", url)
     if parsed is None:
-        raise ValueError(f"{url!r} is not the URL of a server; write it as http://host:port")
+        raise ValueError(f"{url!r} is not a valid server URL; use the format http://host:port")
     return re.sub(r"/kv-store/v1$", "", url.rstrip("/"))
 
 
@@ -120,10 +120,10 @@ def _unanswered(error: httpx.RequestError) -> KvError:
     is_malformed = isinstance(error, httpx.LocalProtocolError)
     # Without a connection nothing was sent.
     was_sent = not is_malformed and not isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError))
-    reason = "it took too long" if is_late else str(error) or type(error).__name__
-    advice = "; check the URL, and name a private authority in verify=" if is_untrusted else ""
+    reason = "the request timed out" if is_late else str(error) or type(error).__name__
+    advice = "; check the URL, and specify a private CA certificate with verify=" if is_untrusted else ""
     failed = KvError(
-        f"no answer from {error.request.url}: {reason}{advice}",
+        f"no response from {error.request.url}: {reason}{advice}",
         code="timeout" if is_late else "unreachable",
         outcome="unknown" if was_sent else "not_applied",
         is_retryable=not (is_untrusted or is_malformed),
@@ -154,7 +154,7 @@ def _refused(answer: httpx.Response, said: dict[str, Any]) -> KvError:
     status = answer.status_code
     kind = str(said.get("type", ""))
     is_problem = kind.startswith(PROBLEM)
-    foreign = f"{answer.request.url} answers with HTTP {status}, and not as kvstore does; is the URL right?"
+    foreign = f"{answer.request.url} returned HTTP {status}, but not a kvstore response; check the URL"
     error = ConditionFailed if is_problem and status == 412 else KvError
     return error(
         str(said.get("detail")) if is_problem else foreign,

@@ -97,7 +97,7 @@ class _Queue:
         attempt = _Attempt(key, entry.revision, job.get("task"), job.get("attempts", 0) + entry.version - 1)
         if attempt.number <= self._attempts:
             return attempt
-        yield from self._finish(attempt, RuntimeError("its last worker ended without a result"))
+        yield from self._finish(attempt, RuntimeError("the job's last worker stopped without a result"))
         return None
 
     def _finish(self, attempt: _Attempt, error: Exception | None) -> Flow[None]:
@@ -115,7 +115,7 @@ class _Queue:
     def _pause_after(self, error: KvError | LeaseLost, idle: int, until_empty: bool) -> float:
         if until_empty and isinstance(error, KvError) and not error.is_retryable:
             raise error
-        log.error("the worker of %s goes on after an error: %s", self._prefix, error)
+        log.error("the worker for %s continues after an error: %s", self._prefix, error)
         return backoff(idle, error if isinstance(error, KvError) else None)
 
 

@@ -18,8 +18,8 @@ def to_json(document: Any) -> str:
     except ValueError as error:
         if "Out of range float" not in str(error):
             raise
-        advice = "use None, or pass a Series or DataFrame of pandas as it is: its missing values become null"
-        raise ValueError(f"JSON has no form for NaN and infinity; {advice}") from None
+        advice = "use None, or pass a pandas Series or DataFrame directly, so that its missing values become null"
+        raise ValueError(f"JSON cannot represent NaN or infinity; {advice}") from None
     return text if text.isascii() else text.encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace")
 
 
@@ -58,7 +58,7 @@ def _form(value: Any) -> Any:
         return value.tolist() if value.dtype.kind not in "mM" else list(value)
     if _is(value, "numpy", "generic") and value.dtype.kind in "biuf":
         return float(value) if value.dtype.kind == "f" else value.item()
-    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable; convert it, as with str(), float() or list()")
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable; convert it, for example with str(), float() or list()")
 
 
 def _cell(cell: Any) -> Any:
@@ -68,10 +68,10 @@ def _cell(cell: Any) -> Any:
 
 def _labels(index: Any) -> list[str]:
     if index.nlevels > 1 or index.hasnans:
-        raise ValueError("the labels have several levels, or some are missing; make one name of each, as with set_index()")
+        raise ValueError("the labels have several levels, or some are missing; give each row a single label, for example with set_index()")
     labels = [label.isoformat() if isinstance(label, date) else str(label) for label in index]
     if len(set(labels)) < len(labels):
-        raise ValueError("a label occurs twice, and one value would replace the other; make them unique, as with reset_index()")
+        raise ValueError("a label occurs twice, and one value would replace the other; make them unique, for example with reset_index()")
     return labels
 
 

@@ -78,7 +78,7 @@ class Lease(_Lease):
         if self._is_inherited():
             entry = self._run(calls.get(self._options, self.key))
             if entry is None or entry.created_at != self._held.created_at:
-                raise LeaseLost(f"the lease {self.key!r} was lost, or given back by process {self._process}")
+                raise LeaseLost(f"the lease {self.key!r} was lost, or released by process {self._process}")
         if self._cause is not None:
             raise self._lost() from self._cause
 

@@ -94,18 +94,18 @@ def wire_ttl(ttl: Any) -> Any:
 def check_whole(key: object) -> None:
     """Refuses a lone surrogate in a key: with U+FFFD in its place two keys could become one."""
     if isinstance(key, str) and not key.isascii() and any("\ud800" <= character <= "\udfff" for character in key):
-        raise ValueError(f"{key!r} has half a character, or bytes that are not UTF-8")
+        raise ValueError(f"{key!r} contains an unpaired surrogate or bytes that are not UTF-8")
 
 
 def check_key(key: str, what: str = "key") -> None:
     if not isinstance(key, str) or not key:
-        raise ValueError(f"a {what} is a str that is not empty; got {key!r}")
+        raise ValueError(f"a {what} must be a non-empty str; got {key!r}")
     check_whole(key)
 
 
 def check_count(name: str, count: int) -> None:
     if not isinstance(count, int) or count < 1:
-        raise ValueError(f"{name} is a whole number from 1 up; got {count!r}")
+        raise ValueError(f"{name} must be a positive integer; got {count!r}")
 
 
 def name_of(name: Any) -> str:
@@ -119,7 +119,7 @@ def namespace(prefix: str, name: str) -> str:
     """The prefix of the keys of a queue or a limiter."""
     check_key(name, "name")
     if ":" in name:
-        raise ValueError(f"a name has no colon; got {name!r}")
+        raise ValueError(f"a name must not contain a colon; got {name!r}")
     return f"{prefix}{name}:"
 
 
@@ -148,7 +148,7 @@ def wire_item(item: Mapping[str, Any]) -> dict[str, Any]:
     if "value" in wire:
         wire.update(wire_value(wire["value"]))
     if "if_revision" in item and not isinstance(item["if_revision"], int):
-        raise TypeError(f"if_revision is the revision of an entry; got {item['if_revision']!r}")
+        raise TypeError(f"if_revision must be the revision of an entry; got {item['if_revision']!r}")
     condition = wire_condition(item.get("if_revision"), item.get("if_absent", False), item.get("if_present", False))
     return {**wire, **condition}
 

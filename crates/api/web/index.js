@@ -34,6 +34,6 @@ copy.addEventListener("click", async () => {
     await navigator.clipboard.writeText(document.querySelector(".example:not([hidden]) pre").textContent);
     copied.textContent = "Copied.";
   } catch {
-    copied.textContent = "The browser did not allow it: select the text and copy it.";
+    copied.textContent = "The browser denied access to the clipboard. Select the text and copy it manually.";
   }
 });

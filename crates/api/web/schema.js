@@ -4,7 +4,7 @@
 export async function shownSchema() {
   const schema = await (await fetch("../schema/")).json();
   for (const operations of Object.values(schema.paths)) delete operations.head;
-  schema.info.description += "\n\nEvery GET can be sent as HEAD, for its headers alone. The [schema](../schema/) lists those operations too.";
+  schema.info.description += "\n\nEvery GET operation also accepts HEAD, which returns only the headers. The [schema](../schema/) lists those operations too.";
   schema.servers[0].url = new URL("../..", location.href).href.slice(0, -1);
   return schema;
 }

@@ -17,14 +17,14 @@ const nameOf = ({ name }) => (name === "-" ? "Server token" : name);
 const Rights = ({ access, close }) => html`<form method="dialog" id="rights" onSubmit=${() => close(null)}>
   <h2 id="dialog-title">${nameOf(access)}</h2>
   <${Grants} grants=${access.grants} />
-  ${access.expires_at && html`<p class="quiet" title=${exact(access.expires_at)}>It expires in ${duration(timeLeft(access.expires_at))}.</p>`}
-  ${access.requests_per_second && html`<p class="quiet">It may send ${access.requests_per_second} requests a second.</p>`}
+  ${access.expires_at && html`<p class="quiet" title=${exact(access.expires_at)}>This token expires in ${duration(timeLeft(access.expires_at))}.</p>`}
+  ${access.requests_per_second && html`<p class="quiet">This token is limited to ${access.requests_per_second} requests per second.</p>`}
   <div class="actions"><button type="button" id="log-out" onClick=${api.logOut}>Log out</button><button class="filled" autofocus>Close</button></div>
 </form>`;
 
 export function Account({ access }) {
   if (!access?.token_required) return null;
-  return html`<button type="button" id="account" title="The rights of this token" onClick=${() => open(Rights, { access })}>
+  return html`<button type="button" id="account" title="This token's permissions" onClick=${() => open(Rights, { access })}>
     <${Icon} name="key" /><span class="account-name">${nameOf(access)}</span>${!has("write") && html`<span class="tag">read only</span>`}
   </button>`;
 }

@@ -19,7 +19,7 @@ export const reachable = new Shared(true);
 /** An error of the server. */
 export class Refused extends Error {
   constructor(status, problem) {
-    super(problem.detail ?? `The server answered with status ${status}.`);
+    super(problem.detail ?? `The server responded with status ${status}.`);
     this.status = status;
   }
 }

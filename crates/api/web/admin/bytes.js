@@ -36,7 +36,7 @@ export function hex(bytes) {
     const digits = part.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
     rows.push(`${from.toString(16).padStart(6, "0")}  ${digits.padEnd(47)}  ${shown}`);
   }
-  if (bytes.length > HEX_BYTES) rows.push(`… ${bytes.length - HEX_BYTES} bytes more`);
+  if (bytes.length > HEX_BYTES) rows.push(`… ${bytes.length - HEX_BYTES} more bytes`);
   return rows.join("\n");
 }
 

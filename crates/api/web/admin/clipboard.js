@@ -17,5 +17,5 @@ export async function copy(text, what) {
     ? await navigator.clipboard.writeText(text).then(() => true, () => copyByCommand(text))
     : copyByCommand(text);
   if (isCopied) tell(`${what} copied.`);
-  else tell("The browser did not allow it: select the text and copy it.", true);
+  else tell("The browser denied access to the clipboard. Select the text and copy it manually.", true);
 }

@@ -15,18 +15,18 @@ function Conflict({ title, theirs, mine, close }) {
       <div><label for="mine">Mine</label><textarea id="mine" autofocus spellcheck=${false} value=${typed} onInput=${(event) => type(event.target.value)} /></div>
     </div>
     <div class="actions">
-      <button type="button" value="cancel" onClick=${() => close(null)}>Go on editing</button>
-      <button type="button" value="theirs" onClick=${() => close({ keep: "theirs" })}>Take theirs</button>
-      <button type="button" value="mine" class="danger" onClick=${() => close({ keep: "mine", text: typed })}>Save mine over it</button>
+      <button type="button" value="cancel" onClick=${() => close(null)}>Continue editing</button>
+      <button type="button" value="theirs" onClick=${() => close({ keep: "theirs" })}>Use their value</button>
+      <button type="button" value="mine" class="danger" onClick=${() => close({ keep: "mine", text: typed })}>Overwrite with mine</button>
     </div>
   </form>`;
 }
 
 async function theirs(key) {
   const about = await api.head(key);
-  if (!about) return { revision: 0, shown: "(the key is deleted)" };
+  if (!about) return { revision: 0, shown: "(the key was deleted)" };
   const found = text((await api.read(key)).bytes);
-  const shown = found === null ? "(bytes that are no text)" : (editable(found, about.content_type)?.shown ?? found);
+  const shown = found === null ? "(binary data)" : (editable(found, about.content_type)?.shown ?? found);
   return { revision: about.revision, shown };
 }
 
@@ -38,7 +38,7 @@ export async function resolveConflict({ mine, revision, key }, write) {
     if (error.status !== 412) throw error;
   }
   const other = await theirs(key);
-  const title = revision ? "Somebody else has changed this value" : "There is a value under this key already";
+  const title = revision ? "Another client has changed this value" : "This key already exists";
   const choice = await open(Conflict, { title, theirs: other.shown, mine, width: "wide" });
   if (choice?.keep !== "mine") return choice?.keep ?? null;
   return resolveConflict({ key, mine: choice.text, revision: other.revision }, write);

@@ -57,7 +57,7 @@ async function deletePart(part) {
     } catch (error) {
       if (error.status !== 412) throw error;
       entries = await collect(entriesOf(keysOf(entries)));
-      if (!entries) throw new Error("These keys are being changed: try again.");
+      if (!entries) throw new Error("Another client is changing these keys. Try again.");
     }
   }
   return [];
@@ -98,7 +98,7 @@ function undoOf(entries) {
     const taken = entries.length - restored - expired;
     tell([
       `${counted(restored, "key")} restored.`,
-      taken && `${counted(taken, "key")} written since then kept the newer value.`,
+      taken && `${counted(taken, "key")} had been written again and kept the newer value.`,
       expired && `${counted(expired, "key")} had expired.`,
     ].filter(Boolean).join(" "));
   };
@@ -124,7 +124,7 @@ async function deleteMany({ total, which, entries, forGood }) {
     await deleteWithUndo(all);
     return true;
   }
-  const question = { title: "Delete without undo?", text: `These values are too large for the page to keep. ${NO_UNDO}`, ok: "Delete", danger: true };
+  const question = { title: "Delete without undo?", text: `These values are too large for the browser to keep for undo. ${NO_UNDO}`, ok: "Delete", danger: true };
   if (all === null && !(await ask(question))) return false;
   try {
     tell(`${counted(await forGood(), "key")} deleted.`);
@@ -140,7 +140,7 @@ export async function deleteRange(prefix) {
   const total = await api.count(prefix);
   tell(total ? null : "There is nothing to delete.");
   if (!total) return false;
-  const which = prefix ? `All keys that begin with ${JSON.stringify(prefix)}.` : "All keys of this store.";
+  const which = prefix ? `All keys that start with ${JSON.stringify(prefix)}.` : "All keys in this store.";
   const forGood = () => api.deleteRange(prefix, (done) => tell(`${done.toLocaleString("en")} deleted…`));
   return deleteMany({ total, which, entries: entriesBelow(prefix), forGood });
 }

@@ -35,7 +35,7 @@ function Question({ title, text, ok, danger, word, field, choice, close }) {
   return html`<form onSubmit=${submit} id="ask">
     <h2 id="dialog-title">${title}</h2>
     ${text && html`<p class="quiet">${text}</p>`}
-    ${word && html`<label for="answer">Type <strong>${word}</strong> to go on</label>`}
+    ${word && html`<label for="answer">Type <strong>${word}</strong> to confirm</label>`}
     ${field && html`<label for="answer">${field.label}</label>`}
     ${(word || field) && html`<input id="answer" value=${typed} onInput=${(event) => type(event.target.value)} autofocus autocomplete="off"
       spellcheck=${false} maxlength=${255} list=${field?.known && "known"} placeholder=${field?.placeholder} type=${field?.type ?? "text"} />`}
@@ -61,10 +61,10 @@ function Login({ wasWrong, close }) {
     close(event.target.elements.token.value);
   };
   return html`<form onSubmit=${submit} id="login">
-    <h2 id="dialog-title">${wasWrong ? "That was not the token" : "This server asks for a token"}</h2>
-    <p class="quiet">It is what <code>KVSTORE_TOKEN</code> holds where the server was started. It is kept until this tab is closed.</p>
+    <h2 id="dialog-title">${wasWrong ? "The token is not valid" : "This server requires a token"}</h2>
+    <p class="quiet">Enter the server's <code>KVSTORE_TOKEN</code> or another access token. The browser keeps it until you close this tab.</p>
     <label for="token">Token</label>
-    <input id="token" type="password" required pattern="[!-~]+" title="Letters, digits and signs, without spaces" autocomplete="off" autofocus />
+    <input id="token" type="password" required pattern="[!-~]+" title="Letters, digits and punctuation, without spaces" autocomplete="off" autofocus />
     <div class="actions"><button class="filled">Log in</button></div>
   </form>`;
 }
@@ -119,7 +119,7 @@ export async function attempt(work) {
     return await work();
   } catch (error) {
     // The page says by itself that the server is away.
-    if (error.name !== "AbortError") tell(error instanceof Unreachable ? "That was not done: the server can't be reached." : error.message, true);
+    if (error.name !== "AbortError") tell(error instanceof Unreachable ? "The action failed because the server can't be reached." : error.message, true);
     return undefined;
   }
 }

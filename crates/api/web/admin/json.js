@@ -4,7 +4,7 @@
 const SPACE = /[ \t\r\n]*/y;
 const SCALAR = /(?:-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)(?![\w.+-])/uy;
 
-const AFTER_END = "expected nothing after the end of the document";
+const AFTER_END = "unexpected text after the end of the document";
 
 /** The place after the string that begins at `from`; 0 where it has no end. A pattern would run out of stack in a string of megabytes. */
 function endOfString(text, from) {
@@ -57,15 +57,15 @@ export function mistake(text) {
     if (takeString() || take(SCALAR)) return null;
     if (text[at] === '"') return badString(text, at);
     if (text[at] === "'") return "strings need double quotes";
-    if (/^(?:NaN|-?Infinity)/u.test(text.slice(at, at + 9))) return "JSON has no NaN and no Infinity";
-    if (text[at] === "/" || text[at] === "#") return "JSON has no comments";
-    if (text.startsWith("```", at)) return "the backticks of Markdown are no JSON";
-    return text[at] === undefined ? "the document ends too early" : "expected a value";
+    if (/^(?:NaN|-?Infinity)/u.test(text.slice(at, at + 9))) return "JSON does not allow NaN or Infinity";
+    if (text[at] === "/" || text[at] === "#") return "JSON does not allow comments";
+    if (text.startsWith("```", at)) return "Markdown backticks are not valid JSON";
+    return text[at] === undefined ? "unexpected end of the document" : "expected a value";
   };
   /** Reads up to the end of the next scalar, or to that of an empty object or array. */
   const next = (isFirst) => {
     take(SPACE);
-    if (!isFirst && text[at] === open.at(-1)) return "there is a comma too many";
+    if (!isFirst && text[at] === open.at(-1)) return "JSON does not allow a trailing comma";
     for (;;) {
       const wrong = open.at(-1) === "}" ? name() : null;
       if (wrong) return wrong;
@@ -92,7 +92,7 @@ export function mistake(text) {
 }
 
 function badString(text, at) {
-  return endOfString(text.slice(at).split("\n", 1)[0], 0) ? "a string with an unknown escape or a control character" : "a string without its closing quote";
+  return endOfString(text.slice(at).split("\n", 1)[0], 0) ? "the string has an invalid escape or a control character" : "the string has no closing quote";
 }
 
 export const isJson = (text) => mistake(text) === null;

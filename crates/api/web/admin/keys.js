@@ -19,7 +19,7 @@ import { counted, keyCount, visible } from "./words.js";
 import { html, useEffect, useMemo, useRef, useState } from "./preact.js";
 
 const TYPING_MS = 200;
-const NO_FEED = "This storage has no change feed, so the list does not follow what others write.";
+const NO_FEED = "This deployment has no change feed, so the list does not update automatically.";
 
 /** The writers of files are loaded when they are needed. */
 const exporting = () => import("./transfer/export-dialog.js");
@@ -74,7 +74,7 @@ function useSelection(model) {
 function SortProgress({ model }) {
   if (model.order !== "newest" || model.search || !model.next) return null;
   return html`<p class="notice" id="sorting" role="status">The newest of ${counted(model.examined, "key")} read so far.${" "}
-    ${model.isLoading ? "Reading on…" : html`<button type="button" class="plain" onClick=${() => model.more()}>Read on</button>`}</p>`;
+    ${model.isLoading ? "Scanning…" : html`<button type="button" class="plain" onClick=${() => model.more()}>Scan more</button>`}</p>`;
 }
 
 /** How far a search has looked, or how many keys the folder has. */
@@ -100,7 +100,7 @@ function Search({ search, disabled }) {
   };
   return html`<form role="search" class="search" onSubmit=${(event) => event.preventDefault()}>
     <${Icon} name="search" />
-    <input id="search" ref=${field} type="search" aria-label="Search for keys" placeholder="Part of a key" onInput=${type}
+    <input id="search" ref=${field} type="search" aria-label="Search for keys" placeholder="Search key names" onInput=${type}
       maxlength="255" autocomplete="off" spellcheck=${false} disabled=${disabled} />
     <kbd aria-hidden="true">/</kbd>
   </form>`;
@@ -132,11 +132,11 @@ function Selected({ selection }) {
 function Tools({ place, model }) {
   const { start } = model;
   const canWrite = may("write", place.prefix);
-  const those = place.search ? `keys that begin with “${start}”` : start ? "this folder" : "all keys";
+  const those = place.search ? `keys that start with “${start}”` : start ? "this folder" : "all keys";
   return html`<div class="tools">
     <${Search} search=${place.search} disabled=${Boolean(model.roots)} />
-    <label class="hidden" for="delimiter">Folders end with</label>
-    <select id="delimiter" title="Folders end with" value=${place.delimiter} onChange=${(event) => go({ delimiter: event.target.value })}>
+    <label class="hidden" for="delimiter">Folder delimiter</label>
+    <select id="delimiter" title="Folder delimiter" value=${place.delimiter} onChange=${(event) => go({ delimiter: event.target.value })}>
       <option value="/">Folders: /</option><option value=":">Folders: :</option><option value="">No folders</option>
     </select>
     <select id="order" aria-label="Order" title="Order" value=${place.order} onChange=${(event) => go({ order: event.target.value }, { replace: true })}>
@@ -162,8 +162,8 @@ function Nothing({ prefix, needsToken }) {
   return html`<div class="welcome">
     <h2>No keys here yet</h2>
     <p>${canWrite
-      ? html`Create one with <a href=${link({ view: "new" })}>New key</a>, drop a file here, or put one from a terminal:`
-      : "Once a program stores some, they are shown here."}</p>
+      ? html`Create one with <a href=${link({ view: "new" })}>New key</a>, drop a file here, or write one from a terminal:`
+      : "Keys appear here when a client stores them."}</p>
     ${canWrite && html`<pre tabindex="0">curl -X PUT '${api.SERVER}/kv-store/v1/kv/${path}/' ${token}\\
   -H 'Content-Type: application/json' -d '{"value": "world"}'</pre>`}
   </div>`;

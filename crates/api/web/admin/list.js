@@ -19,11 +19,11 @@ function Tail({ model }) {
   const { isLoading, error, next, search, entries, folders } = model;
   const again = (name) => html`<button type="button" id="more" onClick=${() => model.more()}>${name}</button>`;
   if (error) return html`<p class="tail">${error.message} ${again("Try again")}</p>`;
-  if (search && next !== null) return html`<p class="tail">${isLoading ? "Searching…" : again("Search on")}</p>`;
+  if (search && next !== null) return html`<p class="tail">${isLoading ? "Searching…" : again("Continue search")}</p>`;
   if (isLoading) return html`<p class="tail slow">Loading…</p>`;
-  if (model.roots) return html`<p class="tail">${folders.length ? "The token may read these folders alone." : "The token may not read keys."}</p>`;
+  if (model.roots) return html`<p class="tail">${folders.length ? "This token can read only these folders." : "This token has no read permission."}</p>`;
   if (model.isTrimmed) {
-    return html`<p class="tail">These are the newest ${counted(entries.length, "key")}. Older ones are in the order by name.</p>`;
+    return html`<p class="tail">These are the newest ${counted(entries.length, "key")}. Sort by name to see older keys.</p>`;
   }
   return search && !entries.length && !folders.length ? html`<p class="empty">No key here has <code>${search}</code> in its name.</p>` : null;
 }

@@ -108,7 +108,7 @@ function leave(event) {
 }
 
 const KEYS = [
-  ["/", "search"], ["n", "new key"], ["↑ ↓ Home End PageUp PageDown", "move in the list"], ["Enter", "open"], ["Space", "select; with Shift up to here"],
+  ["/", "search"], ["n", "new key"], ["↑ ↓ Home End PageUp PageDown", "move in the list"], ["Enter", "open"], ["Space", "select (with Shift, select a range)"],
   ["Esc", "back to the list"], ["Ctrl+S", "save"], ["Ctrl+Z", "undo a deletion"], ["?", "this help"],
 ];
 

@@ -17,7 +17,7 @@ const typeOf = (text) => (/^\s*[{[]/u.test(text) && isJson(text) ? "application/
 
 async function create(key, text, given, expiry) {
   const ttl = expiry.trim() ? seconds(expiry) : null;
-  if (expiry.trim() && !ttl) throw new Error(`"${expiry}" is no time: write 30 s, 15 min, 12 h or 7 days.`);
+  if (expiry.trim() && !ttl) throw new Error(`"${expiry}" is not a duration. Use a value such as 30 s, 15 min, 12 h or 7 days.`);
   const write = (value, revision) => api.write(key, value, { type: given || typeOf(value), ttl, revision });
   const saved = await resolveConflict({ key, mine: text, revision: 0 }, write);
   if (!saved) return;

@@ -18,16 +18,16 @@ function since(milliseconds) {
 function problem(cluster, nodes, lost) {
   if (cluster.has_quorum) return "";
   const voters = nodes.filter((node) => node.role !== "learner" && !lost.includes(node));
-  if (voters.length >= cluster.required_for_quorum) return "No leader at the moment: the nodes elect one.";
-  return "A majority of the nodes is gone, so writes are refused. Start them again. Only if they are lost for good: kvstore cluster recover --help";
+  if (voters.length >= cluster.required_for_quorum) return "The cluster has no leader. An election is in progress.";
+  return "A majority of the nodes is down, so writes are rejected. Restart them. If they are permanently lost, see kvstore cluster recover --help";
 }
 
 const Tag = ({ children }) => html`<span class="tag">${children}</span>`;
 
 function Node({ node: { url, role, lag, last_contact_ms: contact }, hasQuorum, isOwn, isLost }) {
   return html`<tr class=${isLost && "lost"}>
-    <th scope="row">${address(url)}${isOwn && html`<${Tag}>this node<//>`}${isLost && html`<${Tag}>no answer<//>`}</th>
-    <td>${role === "leader" && !hasQuorum ? "was leader" : role}</td>
+    <th scope="row">${address(url)}${isOwn && html`<${Tag}>this node<//>`}${isLost && html`<${Tag}>unreachable<//>`}</th>
+    <td>${role === "leader" && !hasQuorum ? "former leader" : role}</td>
     <td>${lag === null ? "unknown" : lag.toLocaleString("en")}</td>
     <td>${isOwn ? "now" : since(contact)}</td>
   </tr>`;
@@ -36,7 +36,7 @@ function Node({ node: { url, role, lag, last_contact_ms: contact }, hasQuorum, i
 function Replacement({ node: { id, url } }) {
   const command = `kvstore cluster replace ${id} NEW_NODE_URL --url ${location.origin}`;
   return html`<section>
-    <p><strong>${address(url)}</strong> does not answer. If its machine or its data is lost, start an empty node, and run:</p>
+    <p><strong>${address(url)}</strong> does not respond. If its machine or its data is lost, start an empty node, and run:</p>
     <div class="to-run"><code tabindex="0">${command}</code><button type="button" onClick=${() => copy(command, "Command")}>Copy</button></div>
   </section>`;
 }

@@ -7,14 +7,14 @@ import { ask, attempt, open, tell } from "./dialogs.js";
 import { html, useEffect, useState } from "./preact.js";
 import { ago, exact, shortDuration, timeLeft } from "./words.js";
 
-const RIGHTS = [["read", "read keys and values"], ["write", "change them"], ["metrics", "read the metrics"], ["admin", "make tokens, change the cluster"]];
+const RIGHTS = [["read", "read keys and values"], ["write", "write and delete keys"], ["metrics", "read the metrics"], ["admin", "manage tokens and the cluster"]];
 const DAY = 86_400;
 const ENDS = [["never", ""], ["in a day", DAY], ["in 30 days", 30 * DAY], ["in a year", 365 * DAY]];
 
 const GrantFields = ({ at }) => html`
-  <fieldset><legend>${at ? "And it may" : "It may"}</legend>${RIGHTS.slice(0, at ? 2 : undefined).map(([right, text]) => html`
+  <fieldset><legend>${at ? "Additional permissions" : "Permissions"}</legend>${RIGHTS.slice(0, at ? 2 : undefined).map(([right, text]) => html`
     <label><input type="checkbox" name=${`rights-${at}`} value=${right} defaultChecked=${right === (at ? "write" : "read")} /> ${text}</label>`)}</fieldset>
-  <label for=${`token-prefixes-${at}`}>Only keys that begin with, one a line</label>
+  <label for=${`token-prefixes-${at}`}>Limit to these key prefixes (one per line)</label>
   <textarea id=${`token-prefixes-${at}`} name=${`prefixes-${at}`} rows="2" placeholder="all keys" spellcheck=${false} />`;
 
 function Form({ close }) {
@@ -31,7 +31,7 @@ function Form({ close }) {
       ttl: number("ttl"),
       requests_per_second: number("rate"),
     };
-    if (wanted.grants.length === 0) complain("Choose a right at least.");
+    if (wanted.grants.length === 0) complain("Choose at least one permission.");
     else await api.createToken(wanted).then(close, (error) => complain(error.message));
   };
   return html`<form onSubmit=${submit} id="new-token">
@@ -39,20 +39,20 @@ function Form({ close }) {
     <label for="token-name">Name</label>
     <input id="token-name" name="name" required maxlength="64" pattern="[A-Za-z0-9_\\-]+" title="Letters, digits, hyphens and underscores" autocomplete="off" autofocus />
     ${places.map((at) => html`<${GrantFields} at=${at} />`)}
-    <button type="button" class="plain" id="add-grant" onClick=${() => setPlaces([...places, places.length])}>Add rights on other keys</button>
+    <button type="button" class="plain" id="add-grant" onClick=${() => setPlaces([...places, places.length])}>Add permissions for other keys</button>
     <div class="columns">
-      <div><label for="token-ttl">It ends</label>
+      <div><label for="token-ttl">Expires</label>
         <select id="token-ttl" name="ttl">${ENDS.map(([text, seconds]) => html`<option value=${seconds}>${text}</option>`)}</select></div>
-      <div><label for="token-rate">Requests a second</label><input id="token-rate" name="rate" type="number" min="1" placeholder="no limit" /></div>
+      <div><label for="token-rate">Requests per second</label><input id="token-rate" name="rate" type="number" min="1" placeholder="no limit" /></div>
     </div>
     ${wrong && html`<p class="bad" role="alert">${wrong}</p>`}
-    <div class="actions"><button type="button" onClick=${() => close(null)}>Cancel</button><button class="filled">Make it</button></div>
+    <div class="actions"><button type="button" onClick=${() => close(null)}>Cancel</button><button class="filled">Create</button></div>
   </form>`;
 }
 
 const Made = ({ made: { name, token }, close }) => html`<form method="dialog" onSubmit=${() => close(null)}>
   <h2 id="dialog-title">${name}</h2>
-  <p>This is the token. It is shown this once, and only a hash of it is kept.</p>
+  <p>Copy this token now. It cannot be shown again, because the server stores only its hash.</p>
   <div class="to-run"><code id="made-token" tabindex="0">${token}</code><button type="button" onClick=${() => copy(token, "Token")}>Copy</button></div>
   <div class="actions"><button class="filled" autofocus>Done</button></div>
 </form>`;
@@ -77,7 +77,7 @@ export function Tokens() {
     await open(Made, { made });
   };
   const revoke = async (name) => {
-    const text = "Whoever uses it is refused from now on, and its streams and links end.";
+    const text = "Requests with this token will be rejected. Its open streams will close, and its signed URLs will stop working.";
     if (!(await ask({ title: `Revoke ${name}?`, text, ok: "Revoke", danger: true }))) return;
     if (await attempt(() => api.revokeToken(name))) tell(`${name} was revoked.`);
     load();
@@ -86,7 +86,7 @@ export function Tokens() {
     <h1>Tokens</h1>
     ${wrong && html`<p class="bad" role="alert">${wrong}</p>`}
     ${tokens && html`
-      <p class="quiet">Beside the one that the server was started with, which may do everything.</p>
+      <p class="quiet">These tokens are in addition to the server's root token, which has all permissions.</p>
       ${tokens.length > 0 && html`<table class="stacks">
         <thead><tr><th scope="col">Name</th><th scope="col">May</th><th scope="col">Made</th><th scope="col">Ends</th><td></td></tr></thead>
         <tbody id="tokens">${tokens.map((token) => html`<${Token} key=${token.name} token=${token} revoke=${() => revoke(token.name)} />`)}</tbody>

@@ -4,7 +4,7 @@ import { ask } from "./dialogs.js";
 import { leaving } from "./place.js";
 import { useEffect } from "./preact.js";
 
-const QUESTION = { title: "Leave without saving?", text: "What you changed is lost then.", ok: "Leave", danger: true };
+const QUESTION = { title: "Leave without saving?", text: "Your changes will be lost.", ok: "Leave", danger: true };
 
 export function useUnsaved(isUnsaved) {
   useEffect(() => {

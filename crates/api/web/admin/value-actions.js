@@ -19,7 +19,7 @@ const TYPES = ["application/json", "text/plain", "text/html", "text/markdown", "
 
 async function copyValue(key) {
   const found = text((await api.read(key)).bytes);
-  if (found === null) tell("These bytes are no text: download them.", true);
+  if (found === null) tell("This value is binary. Download it instead.", true);
   else await copy(found, "Value");
 }
 
@@ -29,12 +29,12 @@ const download = async (key) => saveFile(new Blob([(await api.read(key)).bytes])
 
 const stale = (error) => {
   if (error.status !== 412) throw error;
-  throw new Error("Somebody else has just changed it: look at it again.");
+  throw new Error("Another client has just changed this value. Review it and try again.");
 };
 
 /** Puts a file in the place of the value; its time to live stays. */
 export async function replace(key, about, file) {
-  if (!file || !(await ask({ title: `Replace this value by ${file.name}?`, text: `${key} gets the ${size(file.size)} of the file.`, ok: "Replace" }))) return;
+  if (!file || !(await ask({ title: `Replace this value with ${file.name}?`, text: `${key} will be set to the contents of the file (${size(file.size)}).`, ok: "Replace" }))) return;
   const options = { type: file.type || about?.content_type, revision: about?.revision ?? 0, ttl: about && "keep" };
   announce([{ type: "put", ...await api.write(key, file, options).catch(stale) }]);
   tell("Replaced.");
@@ -42,7 +42,7 @@ export async function replace(key, about, file) {
 
 async function changeType(key, about) {
   const field = { label: "Media type", value: about.content_type ?? "", known: TYPES };
-  const type = await ask({ title: "What is this value?", text: "Its bytes stay as they are.", field, ok: "Set" });
+  const type = await ask({ title: "Change the media type", text: "The value itself does not change.", field, ok: "Set" });
   if (type === null) return;
   const { bytes, revision } = await api.read(key);
   const options = { type: type.trim(), revision, ttl: "keep" };
@@ -59,7 +59,7 @@ async function rename(key, about, { keepsOld }) {
   const made = { key: name, value: base64(bytes), encoding: "base64", content_type: about.content_type, ttl, if_none_match: "*" };
   const items = [made, !keepsOld && { key, delete: true, if_match: revision }].filter(Boolean);
   await api.batch(items.map((item) => JSON.stringify(item))).catch((error) => {
-    if (error.status === 412) throw new Error(`There is a key ${JSON.stringify(name)} already, or this one has just changed.`);
+    if (error.status === 412) throw new Error(`The key ${JSON.stringify(name)} already exists, or the original key has just changed.`);
     throw error;
   });
   announce([{ type: "put", ...await api.head(name) }, !keepsOld && { type: "delete", key, revision: Infinity }].filter(Boolean));
@@ -88,7 +88,7 @@ export function KeyActions({ name, entry }) {
         { name: `Copy as ${language}`, id: `copy-${language.toLowerCase()}`, action: doing(() => copySnippet(language, name)) })),
       has("write") && { name: "Duplicate…", id: "duplicate", beginsGroup: true, action: doing(() => rename(name, about, { keepsOld: true })) },
       ...canWrite ? [
-        { name: "Replace by a file…", id: "replace", action: doing(replaceByFile) },
+        { name: "Replace with a file…", id: "replace", action: doing(replaceByFile) },
         { name: "Change the type…", id: "change-type", action: doing(() => changeType(name, about)) },
         { name: "Rename…", id: "rename", action: doing(() => rename(name, about, { keepsOld: false })) },
         { name: "Delete…", id: "delete", danger: true, beginsGroup: true, action: doing(() => remove(name, about)) },

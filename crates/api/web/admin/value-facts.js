@@ -17,17 +17,17 @@ export function seconds(text) {
 
 async function changeExpiry({ about }) {
   const typed = await ask({
-    title: "When does it expire?",
-    text: about.expires_at ? `Now in ${duration(timeLeft(about.expires_at))}.` : "Now it never does.",
-    field: { label: "Time from now on; empty for never", placeholder: "30 s, 15 min, 12 h, 7 days", optional: true },
+    title: "Change the expiry",
+    text: about.expires_at ? `The key currently expires in ${duration(timeLeft(about.expires_at))}.` : "The key currently has no expiry.",
+    field: { label: "TTL (leave empty for no expiry)", placeholder: "30 s, 15 min, 12 h, 7 days", optional: true },
     ok: "Set",
   });
   if (typed === null) return;
   const ttl = typed.trim() ? seconds(typed) : null;
-  if (typed.trim() && !ttl) throw new Error(`"${typed}" is no time: write 30 s, 15 min, 12 h or 7 days.`);
+  if (typed.trim() && !ttl) throw new Error(`"${typed}" is not a duration. Use a value such as 30 s, 15 min, 12 h or 7 days.`);
   const { value: _, ...changed } = await api.expire(about.key, ttl);
   announce([{ type: "put", ...changed }]);
-  tell(ttl ? `It expires in ${duration(ttl)}.` : "It never expires.");
+  tell(ttl ? `The key expires in ${duration(ttl)}.` : "The key never expires.");
 }
 
 /** Draws again now and then: the times are relative. */
@@ -47,7 +47,7 @@ export function Facts({ entry, isUnsaved }) {
   const expiry = about.expires_at ? `expires in ${duration(timeLeft(about.expires_at))}` : "never expires";
   return html`<p class="facts">
     <span title=${counted(length, "byte")}>${size(length)}</span>
-    <span>${about.content_type ?? (entry.picture ? `${entry.picture} by its bytes` : typeof entry.text === "string" ? "text" : "bytes")}</span>
+    <span>${about.content_type ?? (entry.picture ? `${entry.picture} (detected)` : typeof entry.text === "string" ? "text" : "bytes")}</span>
     <span title=${`Revision ${about.revision}`}>version ${about.version}</span>
     <span title=${`Updated ${exact(about.updated_at)}\n\nCreated ${exact(about.created_at)}`}>updated ${ago(about.updated_at)}</span>
     <span title=${about.expires_at ? exact(about.expires_at) : null}>${canWrite && !isUnsaved

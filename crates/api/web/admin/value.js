@@ -25,7 +25,7 @@ function Picture({ entry }) {
     image.current.src = url;
     return () => URL.revokeObjectURL(url);
   }, [entry]);
-  return html`<div class="picture"><img ref=${image} alt="The stored picture" /></div>`;
+  return html`<div class="picture"><img ref=${image} alt="The stored image" /></div>`;
 }
 
 function Forms({ forms, chosen, choose }) {
@@ -83,7 +83,7 @@ export function Value({ name }) {
     </header>
     ${error && html`<p class="empty">${error.message} <button type="button" onClick=${() => read()}>Try again</button></p>`}
     ${!error && entry === null && html`<p class="empty quiet">Loading…</p>`}
-    ${entry?.isGone && html`<p class="empty">There is no such key any more.</p>`}
+    ${entry?.isGone && html`<p class="empty">This key no longer exists.</p>`}
     ${entry?.about && html`
       <${Facts} entry=${entry} isUnsaved=${isUnsaved} />
       <div class="modes">
@@ -99,7 +99,7 @@ export function Value({ name }) {
       ${["JSON", "Text"].includes(form) && html`<form onSubmit=${submit}>
         <${Editor} id="text" label="Value" value=${text ?? entry.text} isJson=${entry.form?.document} isStrict=${entry.form?.isStrict}
           readOnly=${!entry.form || !canWrite} onInput=${(typed) => type(typed === entry.form.shown ? null : typed)} />
-        ${!entry.form && html`<p class="quiet">This text has more than one kind of line break, which can't be edited here.</p>`}
+        ${!entry.form && html`<p class="quiet">This text can't be edited here because it has mixed line endings.</p>`}
         ${isUnsaved && html`<div class="actions saving">
           <span class="quiet">Not saved yet</span>
           <button type="button" id="cancel" onClick=${() => { type(null); read(); }}>Discard</button>

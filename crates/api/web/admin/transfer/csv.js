@@ -5,7 +5,7 @@ const isBlank = (sign, delimiter) => sign !== delimiter && (sign === " " || sign
 /** The place of the quote that closes a cell. */
 function closingQuote(text, from) {
   for (let at = text.indexOf('"', from); at >= 0; at = text.indexOf('"', at + 2)) if (text[at + 1] !== '"') return at;
-  throw new Error("a quote is not closed, so the cell goes on to the end of the file");
+  throw new Error("a quote is not closed, so the cell extends to the end of the file");
 }
 
 /** The row that begins at `from`: its `cells`, and its `end`, after the line break. With `isPadded`, blanks around cells are dropped. */
@@ -21,7 +21,7 @@ export function readRow(text, from, { delimiter, isPadded }) {
       at = closingQuote(text, start + 1) + 1;
       cells.push(text.slice(start + 1, at - 1).replaceAll('""', '"'));
       skipPadding();
-      if (!isEnd()) throw new Error("text follows a closing quote; a cell with quotes needs quotes around it, and each of its own twice");
+      if (!isEnd()) throw new Error("text follows a closing quote; enclose the whole cell in quotes, and double each quote inside it");
     } else {
       while (!isEnd()) at += 1;
       let end = at;

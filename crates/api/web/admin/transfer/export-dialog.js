@@ -12,9 +12,9 @@ import { asLines, asTable } from "./export.js";
 const CHARS_MAX = 512 << 20;
 
 const FORMS = [
-  ["lines", "JSON lines", "For programs, and for an exact copy."],
-  ["columns", "Table with a column for each member", "For spreadsheets: numbers add up."],
-  ["entries", "Table with each value in one cell", "The columns key and value."],
+  ["lines", "NDJSON", "One JSON object per line. An exact copy for programs."],
+  ["columns", "CSV with a column for each field", "For spreadsheets. Numbers stay numeric."],
+  ["entries", "CSV with each value in one cell", "Uses the columns key and value."],
 ];
 
 function Choice({ title, close }) {
@@ -33,8 +33,8 @@ function Choice({ title, close }) {
       <span>${name}<span class="quiet">${text}</span></span>
     </label>`)}</fieldset>
     ${form === "lines"
-      ? html`<fieldset><label><input type="checkbox" name="compact" /> Put indented documents on one line, not in base64</label></fieldset>`
-      : html`<label for="export-delimiter">Separator and numbers</label>
+      ? html`<fieldset><label><input type="checkbox" name="compact" /> Compact indented JSON instead of encoding it as base64</label></fieldset>`
+      : html`<label for="export-delimiter">Delimiter and number format</label>
         <select id="export-delimiter" name="delimiter">
           ${[[",", "Comma, 1.5"], [";", "Semicolon, 1,5 (Excel in Europe)"], ["\t", "Tab, 1.5"]].map(([sign, name]) => html`
             <option value=${sign} defaultSelected=${sign === usual}>${name}</option>`)}
@@ -50,7 +50,7 @@ async function exportEntries(title, found) {
   let chars = 0;
   for await (const json of found) {
     chars += json.length;
-    if (chars > CHARS_MAX) throw new Error("These entries are too large for a page to hold: use kvstore export.");
+    if (chars > CHARS_MAX) throw new Error("These entries are too large to export from the browser. Use kvstore export.");
     if (entries.push(parseEntry(json)) % 1000 === 0) tell(`${entries.length.toLocaleString("en")} read…`);
   }
   const { form, delimiter } = choice;
@@ -63,5 +63,5 @@ async function exportEntries(title, found) {
   tell(`${counted(entries.length, "entry", "entries")} exported.`);
 }
 
-export const exportRange = (prefix) => exportEntries(prefix ? `Export the keys that begin with “${prefix}”` : "Export all keys", api.entriesBelow(prefix));
+export const exportRange = (prefix) => exportEntries(prefix ? `Export the keys that start with “${prefix}”` : "Export all keys", api.entriesBelow(prefix));
 export const exportKeys = (keys) => exportEntries(`Export ${counted(keys.length, "key")}`, api.entriesOf(keys));

@@ -33,7 +33,7 @@ export async function storeFiles(files, prefix) {
   for (const file of files) {
     const key = prefix + file.name;
     const entry = await api.write(key, file, { type: file.type, revision: 0 }).catch((error) => {
-      throw error.status === 412 ? new Error(`There is a key ${key} already: open it and drop the file there.`) : error;
+      throw error.status === 412 ? new Error(`The key ${key} already exists. To replace its value, open it and drop the file there.`) : error;
     });
     announce([{ type: "put", ...entry }]);
   }

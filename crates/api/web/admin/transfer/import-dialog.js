@@ -25,7 +25,7 @@ function outcome(text, examined, options) {
   try {
     const found = read(text, examined, options);
     const denied = found.all.find(({ key }) => !may("write", key));
-    if (denied) return { fault: `${denied.place}: the token may not write the key ${JSON.stringify(denied.key)}.` };
+    if (denied) return { fault: `${denied.place}: the token has no permission to write the key ${JSON.stringify(denied.key)}.` };
     return found.all.length ? found : { fault: ["The file has no entries to store.", ...found.warnings].join(" ") };
   } catch (error) {
     return { fault: error.message.replace(/(?<!\.)$/u, ".") };
@@ -46,8 +46,8 @@ const Select = ({ id, label, value, choices, choose }) => html`<div>
 </div>`;
 
 function KeyChoice({ examined: { isTable, form, keys, mayBeMap }, options, change }) {
-  const own = form === "entries" ? [["", "key, with the cell of value"]] : isTable ? [] : [["", "Choose…"]];
-  const choices = [...own, ...(mayBeMap ? [["map", "Each member is an entry"]] : []), ...keys.map((key) => [`=${key}`, isTable && !own.length ? key : `${key}, with the row as a document`])];
+  const own = form === "entries" ? [["", "key, with the value column as the value"]] : isTable ? [] : [["", "Choose…"]];
+  const choices = [...own, ...(mayBeMap ? [["map", "Each field is an entry"]] : []), ...keys.map((key) => [`=${key}`, isTable && !own.length ? key : `${key}, with the row as a document`])];
   const choose = (choice) => change({ isMap: choice === "map", key: choice?.startsWith("=") ? choice.slice(1) : undefined, numbers: [] });
   const value = options.isMap ? "map" : options.key === undefined ? "" : `=${options.key}`;
   return html`<${Select} id="import-key" label="Key" value=${value} choices=${choices} choose=${choose} />`;
@@ -55,7 +55,7 @@ function KeyChoice({ examined: { isTable, form, keys, mayBeMap }, options, chang
 
 function Numbers({ names, options: { key, numbers }, change }) {
   const toggle = (name) => change({ numbers: numbers.includes(name) ? numbers.filter((other) => other !== name) : [...numbers, name] });
-  return html`<fieldset class="numbers"><legend>Columns of numbers <span class="quiet">(other cells stay texts)</span></legend>
+  return html`<fieldset class="numbers"><legend>Numeric columns <span class="quiet">(other cells stay strings)</span></legend>
     ${names.filter((name) => name !== key).map((name) => html`
       <label><input type="checkbox" name="numbers" value=${name} checked=${numbers.includes(name)} onChange=${() => toggle(name)} /> ${name}</label>`)}
   </fieldset>`;
@@ -65,17 +65,17 @@ function Options({ examined, options, change, changeDelimiter }) {
   const { isTable, form, keys } = examined;
   if (!isTable && form !== "rows") return null;
   const delimiters = [["", "Automatic"], [",", "Comma"], [";", "Semicolon"], ["\t", "Tab"], ["|", "Bar"]];
-  const decimals = [["", "By the separator"], [".", "Point, 1.5"], [",", "Comma, 1,5"]];
+  const decimals = [["", "Infer from the delimiter"], [".", "Point, 1.5"], [",", "Comma, 1,5"]];
   return html`<div class="columns">
       ${form !== "columns" && html`<${KeyChoice} examined=${examined} options=${options} change=${change} />`}
       ${!options.isMap && html`<div>
-        <label for="import-prefix">Before each key</label>
+        <label for="import-prefix">Key prefix</label>
         <input id="import-prefix" class="code" value=${options.prefix} onInput=${(event) => change({ prefix: event.target.value })} maxlength="254"
           spellcheck=${false} autocomplete="off" />
       </div>`}
       ${isTable && html`
         <${Select} id="import-delimiter" label="Separator" value=${options.delimiter} choices=${delimiters} choose=${changeDelimiter} />
-        <${Select} id="import-decimal" label="Decimal sign" value=${options.decimal} choices=${decimals} choose=${(decimal) => change({ decimal })} />`}
+        <${Select} id="import-decimal" label="Decimal separator" value=${options.decimal} choices=${decimals} choose=${(decimal) => change({ decimal })} />`}
     </div>
     ${isTable && options.key !== undefined && html`<${Numbers} names=${keys} options=${options} change=${change} />`}`;
 }
@@ -85,7 +85,7 @@ const Sample = ({ all, warnings }) => html`
     <dt>${visible(key)}</dt><dd>${members(json).get("value").slice(0, SHOWN_CHARS)}</dd>`)}</dl>
   ${warnings.slice(0, SHOWN_WARNINGS).map((warning) => html`<p class="warning">${warning}</p>`)}
   ${warnings.length > SHOWN_WARNINGS && html`<p class="warning">And ${warnings.length - SHOWN_WARNINGS} more warnings.</p>`}
-  <p class="quiet">${all.length > SHOWN_ENTRIES && `And ${(all.length - SHOWN_ENTRIES).toLocaleString("en")} more. `}Keys that exist get the value of the file.</p>`;
+  <p class="quiet">${all.length > SHOWN_ENTRIES && `And ${(all.length - SHOWN_ENTRIES).toLocaleString("en")} more. `}Existing keys are overwritten.</p>`;
 
 function Import({ name, text, first, folder, close }) {
   const [{ examined, options }, set] = useState(() => ({ examined: first, options: defaults(first, folder) }));
@@ -137,7 +137,7 @@ async function store(all) {
 
 /** Imports a file; rows get keys in this folder unless the user says otherwise. */
 export async function importFile(file, folder) {
-  if (file.size > FILE_BYTES_MAX) throw new Error(`The page imports files of up to ${size(FILE_BYTES_MAX)}: use kvstore import.`);
+  if (file.size > FILE_BYTES_MAX) throw new Error(`The browser can import files of up to ${size(FILE_BYTES_MAX)}. Use kvstore import for larger files.`);
   const text = decode(new Uint8Array(await file.arrayBuffer()));
   const all = await open(Import, { name: file.name, text, first: examine(text, file.name), folder, width: "medium" });
   if (!all) return;

@@ -9,8 +9,8 @@ import { readTable } from "./table-import.js";
 const SIGNATURES = [
   [/^PK\x03\x04/u, "a workbook, or another ZIP archive: save the sheet as “CSV UTF-8”, or unpack it"],
   [/^\xd0\xcf\x11\xe0/u, "a workbook: save the sheet as “CSV UTF-8”"],
-  [/^(?:REDIS0|VALKEY0)/u, "a dump of Redis or Valkey: start a server with it, and run kvstore import --from-redis URL"],
-  [/^SQLite format 3\0/u, "a database of SQLite: write a table with sqlite3 -csv -header, and import that"],
+  [/^(?:REDIS0|VALKEY0)/u, "a Redis or Valkey dump: load it into a server, and run kvstore import --from-redis URL"],
+  [/^SQLite format 3\0/u, "a SQLite database: export a table with sqlite3 -csv -header, and import that"],
   [/^(?:\x1f\x8b|\x28\xb5\x2f\xfd)/u, "compressed: unpack it"],
 ];
 
@@ -24,7 +24,7 @@ export function decode(bytes) {
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);
   } catch {
-    throw new Error(`The file is ${encoding === "utf-8" ? "not UTF-8, but probably in an encoding of Windows" : "damaged UTF-16"}: save it as UTF-8, a table as “CSV UTF-8”.`);
+    throw new Error(`The file is ${encoding === "utf-8" ? "not UTF-8, and probably uses a Windows encoding" : "invalid UTF-16"}. Save it as UTF-8, or as “CSV UTF-8” in a spreadsheet.`);
   }
 }
 
@@ -39,7 +39,7 @@ export function examine(text, fileName, { delimiter } = {}) {
   // Lines of JSON below something else are no table, though they have commas.
   if (!header && /^[{[]\s*["{]/mu.test(text.slice(0, 10_000))) return formOfJson(text, fileName);
   const keys = header?.names.filter(Boolean) ?? likelyNames(text, { delimiter });
-  const question = keys.length ? "Choose the column with the key." : "The file is neither JSON nor a table with a header of two columns or more.";
+  const question = keys.length ? "Choose the column that contains the keys." : "The file is neither JSON nor CSV with a header of at least two columns.";
   return { isTable: true, form: header?.kind ?? "rows", keys, question };
 }
 
@@ -52,8 +52,8 @@ export function read(text, examined, options) {
   const [items, notes] = [new Items(), []];
   if (examined.isTable) {
     const header = findHeader(text, options);
-    if (!header) throw new Error(`The table has no column ${quoted(options.key)}.`);
-    if (header.row > 1) notes.push(`The header is in row ${header.row}; the rows before it are passed over.`);
+    if (!header) throw new Error(`The file has no column ${quoted(options.key)}.`);
+    if (header.row > 1) notes.push(`The header is in row ${header.row}, so the rows before it are skipped.`);
     readTable(text, header, options, items);
   } else readJson(examined, options, items);
   return { all: items.all, warnings: [...notes, ...items.warnings] };

@@ -35,14 +35,14 @@ function checkedKey(entry) {
   const key = string(entry, "key");
   if (!key) throw new Error("the key is empty");
   if (key.length > KEY_CHARS_MAX && [...key].length > KEY_CHARS_MAX) throw new Error(`the key has more than ${KEY_CHARS_MAX} characters`);
-  if (key.includes("\0") || !key.isWellFormed()) throw new Error("the key has a NUL, or half a character");
+  if (key.includes("\0") || !key.isWellFormed()) throw new Error("the key contains a NUL character or an unpaired surrogate");
   return key;
 }
 
 function checkEncoding(entry) {
   const encoding = string(entry, "encoding");
   if (encoding === null) return;
-  if (encoding !== "base64") throw new Error(`the encoding is ${quoted(encoding)}, and must be "base64" or none`);
+  if (encoding !== "base64") throw new Error(`the encoding is ${quoted(encoding)}, but it must be "base64" or omitted`);
   const digits = string(entry, "value");
   if (digits === null || digits.length % 4 || !/^[A-Za-z\d+/]*={0,2}$/.test(digits)) throw new Error("the value is not base64");
 }
@@ -50,7 +50,7 @@ function checkEncoding(entry) {
 /** The seconds of a time to live, in any form that spreadsheets give them: `3600`, `3600.0`, `"3600"`. */
 function seconds(json) {
   const text = json.replaceAll('"', "").trim();
-  if (mistake(text) || !Number.isInteger(Number(text)) || Number(text) < 1) throw new Error(`"ttl" must be a whole number from 1 up; got ${json}`);
+  if (mistake(text) || !Number.isInteger(Number(text)) || Number(text) < 1) throw new Error(`"ttl" must be a positive integer; got ${json}`);
   return Number(text);
 }
 
@@ -94,7 +94,7 @@ export class Items {
     const kept = ["key", "value"].map((name) => [name, entry.get(name)]);
     for (const name of ["encoding", "content_type"]) if (string(entry, name) !== null) kept.push([name, entry.get(name)]);
     if (ttl) kept.push(["ttl", String(ttl)]);
-    if (this.#items.has(key)) this.warn("had the key of an earlier row: the later one counts");
+    if (this.#items.has(key)) this.warn("repeated the key of an earlier row, whose value is overwritten");
     this.#items.set(key, { key, place, json: object(kept), expiresAt });
   }
 
@@ -102,20 +102,20 @@ export class Items {
   #checkMembers(entry) {
     for (const name of entry.keys()) {
       if (ITEM_MEMBERS.includes(name)) continue;
-      if (!entry.has("revision")) throw new Error(`the member ${quoted(name)} is unknown`);
-      this.warn(`had the member ${quoted(name)} of a later version, which is not kept`);
+      if (!entry.has("revision")) throw new Error(`the field ${quoted(name)} is unknown`);
+      this.warn(`had the field ${quoted(name)} from a newer version, which is not kept`);
     }
   }
 
   #expiry(entry) {
     const [given, end] = [entry.get("ttl") ?? "null", string(entry, "expires_at")];
     if (given === "null" && end === null) return {};
-    if (given !== "null" && end !== null) throw new Error('it has both "ttl" and "expires_at"; give one');
+    if (given !== "null" && end !== null) throw new Error('it has both "ttl" and "expires_at"; specify only one');
     const time = end !== null && readTime(end);
-    if (end !== null && !time?.hasZone) throw new Error(`"expires_at" is no time like 2026-11-22T21:00:00Z: ${quoted(end)}`);
+    if (end !== null && !time?.hasZone) throw new Error(`"expires_at" is not a timestamp such as 2026-11-22T21:00:00Z: ${quoted(end)}`);
     const ttl = time ? (time.time - Date.now()) / 1000 : seconds(given);
     if (ttl <= TTL_SECONDS_MAX) return time ? { expiresAt: time.time } : { ttl };
-    this.warn("had a time to live of more than ten years, and will expire after ten");
+    this.warn("had a TTL of more than ten years, and will expire after ten years");
     return { ttl: TTL_SECONDS_MAX };
   }
 }

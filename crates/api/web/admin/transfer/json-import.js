@@ -71,7 +71,7 @@ export function formOfJson(text, fileName) {
     const entry = objects.length && isObject(objects[0].json) ? members(objects[0].json) : null;
     if (!entry || isItem(entry) || (resemblesItem(entry) && !foreignMembers(entry).length)) return { form: "items", objects };
     const mayBeMap = Boolean(isBatch) && parts.length === 1;
-    return { ...ofRows(objects, "The file has rows without “key” and “value”. Choose the member with the key.", mayBeMap), whole: first };
+    return { ...ofRows(objects, "The file has rows without “key” and “value”. Choose the field that contains the key.", mayBeMap), whole: first };
   }
   if (isOfEtcd(first)) return { form: "etcd", objects: numbered(entriesOfEtcd(first)) };
   const within = rowsOfPage(first);
@@ -84,9 +84,9 @@ export function formOfJson(text, fileName) {
 function keyOfRow(json, key) {
   const path = key.startsWith("/") ? key.slice(1).split("/").map((name) => name.replaceAll("~1", "/").replaceAll("~0", "~")) : [key];
   const found = path.reduce((within, name) => (within && isObject(within) ? members(within).get(name) : undefined), json);
-  if (!found) throw new Error(`the row has no member ${quoted(key)}`);
-  if (found === '""') throw new Error(`the member ${quoted(key)} is empty`);
-  if (!isNumber(found) && !found.startsWith('"')) throw new Error(`the member ${quoted(key)} is neither a string nor a number`);
+  if (!found) throw new Error(`the row has no field ${quoted(key)}`);
+  if (found === '""') throw new Error(`the field ${quoted(key)} is empty`);
+  if (!isNumber(found) && !found.startsWith('"')) throw new Error(`the field ${quoted(key)} is neither a string nor a number`);
   return isNumber(found) ? found : JSON.parse(found);
 }
 

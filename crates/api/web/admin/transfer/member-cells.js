@@ -5,7 +5,7 @@ import { guardJson, guardLiteral, guardText, isConvertible, unguarded } from "./
 import { readTime } from "./items.js";
 import { isAmount, isNumber, isPlain, isRespelling, readBoolean, readNumber } from "./numbers.js";
 
-const AS_TEXT = "put an apostrophe before a text";
+const AS_TEXT = "start the cell with an apostrophe to store a string";
 
 /** `{text, needsNote}` of a member's JSON; null where a spreadsheet would not keep it. */
 export function writeMember(json, decimal) {

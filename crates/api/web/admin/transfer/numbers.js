@@ -25,7 +25,7 @@ export const decimalOf = (delimiter, given) => given || (delimiter === ";" ? ","
 export function readNumber(cell, decimal) {
   const text = cell.trim().replace(/^\+/u, "");
   if (isAmbiguous(text) && !text.includes(decimal)) {
-    throw new Error(`${text} may have thousands or decimals; save numbers without a sign for thousands, or choose the decimal sign`);
+    throw new Error(`${text} is ambiguous; save numbers without a thousands separator, or choose the decimal separator`);
   }
   const number = text.replaceAll(",", ".").replace(/^(-?)\./u, "$10.");
   return isNumber(number) ? number : null;

@@ -4,7 +4,7 @@ import { fromBase64, text as decoded } from "../bytes.js";
 import { elements, members, object } from "../json.js";
 import { quoted } from "./items.js";
 
-const KEYS_MEET = "had a key that this store does not tell from others: of such entries the last one counts";
+const KEYS_MEET = "had a key that can collide with other keys in this store, in which case the last entry wins";
 const BASE64 = ["encoding", '"base64"'];
 const DENO_SCALARS = ["string", "bigint", "KvU64", "number", "boolean", "null"];
 
@@ -25,7 +25,7 @@ function consul(entry) {
 
 function redisDump(entry) {
   const type = parsed(entry, "type");
-  if (type !== "string") throw new Error(`the key ${entry.get("key")} is a ${type} of Redis, and only strings are imported`);
+  if (type !== "string") throw new Error(`the key ${entry.get("key")} is a Redis ${type}, and only strings are imported`);
   const item = [["key", entry.get("key")], ["value", entry.get("value")], parsed(entry, "ttl") > 0 && ["ttl", entry.get("ttl")]];
   return { item, loses: parsed(entry, "db") > 0 && KEYS_MEET };
 }
@@ -36,13 +36,13 @@ const typed = (json) => ({ type: parsed(members(json), "type"), json: members(js
 function denoDocument({ type, json }) {
   if (DENO_SCALARS.includes(type)) return json;
   if (type === "Array") return `[${elements(json).map((element) => denoDocument(typed(element))).join()}]`;
-  if (type !== "object") throw new Error(`the value has the type ${type} of Deno, which this store does not have`);
+  if (type !== "object") throw new Error(`the value has the Deno type ${type}, which is not supported`);
   return object([...members(json)].sort(([one], [other]) => (one < other ? -1 : 1)).map(([name, member]) => [name, denoDocument(typed(member))]));
 }
 
 function deno(entry) {
   const parts = elements(entry.get("key")).map(typed).map(({ type, json }) => {
-    if (!["string", "bigint", "number", "boolean"].includes(type)) throw new Error(`the key has a part of the type ${type}, which is no text`);
+    if (!["string", "bigint", "number", "boolean"].includes(type)) throw new Error(`the key has a part of type ${type}, which cannot be converted to a string`);
     return { type, text: json.startsWith('"') ? JSON.parse(json) : json };
   });
   const value = typed(entry.get("value"));
@@ -81,8 +81,8 @@ export function isOfEtcd(answer) {
 export function entriesOfEtcd(answer) {
   const all = elements(answer.get("kvs") ?? "[]");
   const count = Number(parsed(answer, "count"));
-  if (count > all.length) throw new Error(`The file has ${all.length} of the ${count} entries of its etcd: export without --limit and --count-only.`);
-  if (all.length && !all.some((entry) => members(entry).has("value"))) throw new Error("The file has no values: export without --keys-only.");
+  if (count > all.length) throw new Error(`The file has only ${all.length} of the ${count} etcd entries. Export again without --limit and --count-only.`);
+  if (all.length && !all.some((entry) => members(entry).has("value"))) throw new Error("The file has no values. Export again without --keys-only.");
   return all;
 }
 
@@ -90,6 +90,6 @@ export function entriesOfEtcd(answer) {
 export function fromEtcd(entry) {
   const key = decoded(fromBase64(parsed(entry, "key") ?? ""));
   if (key === null) throw new Error("the key is not UTF-8");
-  const loses = Number(parsed(entry, "lease")) !== 0 && "had a lease, which is not kept, since etcdctl does not tell when it ends";
+  const loses = Number(parsed(entry, "lease")) !== 0 && "had a lease, which is not kept because etcdctl does not export its expiry time";
   return { entry: new Map([["key", quoted(key)], ["value", entry.get("value") ?? '""'], BASE64]), loses };
 }

@@ -17,9 +17,9 @@ function layoutOf(header, { prefix = "", numbers = [], decimal }) {
   const { names, kind } = header;
   const lastColumns = new Map(names.map((name, column) => [name, column]));
   const twice = names.find((name, column) => name && lastColumns.get(name) > column);
-  if (twice) throw new Error(`The table has the column ${quoted(twice)} twice; rename one.`);
+  if (twice) throw new Error(`The file has the column ${quoted(twice)} twice. Rename one of them.`);
   const unknown = numbers.find((name) => position(names, name) < 0);
-  if (unknown) throw new Error(`The table has no column ${quoted(unknown)} of numbers.`);
+  if (unknown) throw new Error(`The numeric column ${quoted(unknown)} does not exist in the file.`);
   const columnOf = (name) => (kind === "rows" ? -1 : position(names, kind === "columns" ? `kv:${name}` : name));
   const own = { key: header.key, ...Object.fromEntries(OWN_COLUMNS.map((name) => [name, columnOf(name)])) };
   const rest = [...names.keys()].filter((column) => !Object.values(own).includes(column));
@@ -66,7 +66,7 @@ class Row {
     const text = isGuarded || this.words.has(`${name}-inner`) ? withoutInner(first) : first;
     const length = this.words.get(`${name}-length`);
     if (length !== undefined && Number(length) !== text.length) {
-      this.refuse(name, `it had ${length} characters and has ${text.length}, as if a spreadsheet had cut it; if that is meant, remove ${name}-length from the last column`);
+      this.refuse(name, `it was exported with ${length} characters but now has ${text.length}, so a spreadsheet may have truncated it; if the change is intended, remove ${name}-length from the last column`);
     }
     return text;
   }
@@ -88,7 +88,7 @@ class Row {
     if (!isNumeric) return quoted(cell);
     return this.inColumn(column, () => {
       const number = cell.trim() ? readNumber(cell, decimal) : "null";
-      if (!number) throw new Error(`${quoted(cell)} is no number`);
+      if (!number) throw new Error(`${quoted(cell)} is not a number`);
       return number;
     });
   }
@@ -99,7 +99,7 @@ class Row {
     const notes = members(this.notes);
     const found = this.layout.members.map((member) => [member.name, this.#member(member, notes)]).filter(([, json]) => json !== null);
     if (this.layout.own.value >= 0 && !found.length && !notes.size) return null;
-    if (this.cell("value")) this.refuse("value", "the row has members too; empty it, or them");
+    if (this.cell("value")) this.refuse("value", "the row also has field columns; clear either the value or the fields");
     return object(found);
   }
 
@@ -122,17 +122,17 @@ class Row {
 }
 
 function addRow(layout, cells, place, items) {
-  const size = `it has ${cells.length} cells under ${layout.names.length} columns`;
-  if (cells.slice(layout.names.length).some((cell) => cell.trim())) throw new Error(`${size}; what holds a delimiter needs quotes`);
-  if (cells.length < layout.cellsMin) throw new Error(`${size}; the file may be cut off, or a cell may need quotes`);
+  const size = `it has ${cells.length} cells, but the header has ${layout.names.length} columns`;
+  if (cells.slice(layout.names.length).some((cell) => cell.trim())) throw new Error(`${size}; put quotes around cells that contain the delimiter`);
+  if (cells.length < layout.cellsMin) throw new Error(`${size}; the file may be truncated, or a cell may need quotes`);
   const row = new Row(layout, cells);
   const [key, document] = [row.key(), row.document()];
   const entry = new Map([["key", quoted(key)], ...(document ? [["value", document]] : row.wholeValue())]);
   const [ttl, end] = [row.cell("ttl").trim(), row.cell("expires_at").trim()];
   if (ttl) entry.set("ttl", quoted(ttl));
   if (end) {
-    const { time, hasZone } = readTime(end) ?? row.refuse("expires_at", `${quoted(end)} is no time like 2026-11-22T21:00:00Z or 2026-11-22 21:00`);
-    if (!hasZone) items.warn("had a time without a zone, which is taken as UTC");
+    const { time, hasZone } = readTime(end) ?? row.refuse("expires_at", `${quoted(end)} is not a timestamp such as 2026-11-22T21:00:00Z or 2026-11-22 21:00`);
+    if (!hasZone) items.warn("had a time without a time zone, which is read as UTC");
     entry.set("expires_at", quoted(new Date(time).toISOString()));
   }
   for (const column of layout.others.filter((other) => cells[other]?.trim())) {
