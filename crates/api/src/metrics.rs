@@ -70,6 +70,13 @@ impl PerOperation {
 }
 
 fn describe() {
-    describe_counter!("kvstore_requests_total", "Requests answered, by operation and status.");
-    describe_histogram!("kvstore_request_duration_seconds", metrics::Unit::Seconds, "Time from a request's head to its answer's head.");
+    describe_counter!(
+        "kvstore_requests_total",
+        "Completed HTTP requests. A series appears with its first response, but status 503 starts at 0 for reads and writes, and so do 504 and 507 for writes."
+    );
+    describe_histogram!(
+        "kvstore_request_duration_seconds",
+        metrics::Unit::Seconds,
+        "Time from receiving the request headers to sending the response headers."
+    );
 }

@@ -20,8 +20,12 @@ pub(crate) struct Metrics(Vec<Handles>);
 
 impl Metrics {
     pub(crate) fn new(table: &Table) -> Self {
-        describe_counter!("kvstore_redis_commands_total", "Commands of Redis's protocol that were answered, by command and result.");
-        describe_histogram!("kvstore_redis_run_duration_seconds", Unit::Seconds, "Time for a run of pipelined commands, by its first one.");
+        describe_counter!("kvstore_redis_commands_total", "Completed Redis protocol commands. The result is `ok` or `error`.");
+        describe_histogram!(
+            "kvstore_redis_run_duration_seconds",
+            Unit::Seconds,
+            "Time to execute a group of pipelined commands of one kind, labeled with its first command."
+        );
         Self(table.specs.iter().map(|spec| spec.name).chain(["unknown"]).map(|name| Handles { name, ..Handles::default() }).collect())
     }
 

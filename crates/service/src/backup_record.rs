@@ -35,9 +35,12 @@ struct Known {
 impl BackupRecord {
     /// From now on backups are made.
     pub(crate) fn start(&self, every: Duration, last: Option<Timestamp>, clock: Arc<dyn Clock>) {
-        describe_gauge!("kvstore_backup_interval_seconds", "How often a scheduled backup is made.");
+        describe_gauge!("kvstore_backup_interval_seconds", "Interval between scheduled backups.");
         gauge!("kvstore_backup_interval_seconds").set(every.as_secs_f64());
-        describe_gauge!("kvstore_backup_last_success_timestamp_seconds", "When the last sound scheduled backup was begun; 0 without one.");
+        describe_gauge!(
+            "kvstore_backup_last_success_timestamp_seconds",
+            "Unix time at which the last successful scheduled backup started, or 0 if there is none."
+        );
         let last_seconds = gauge!("kvstore_backup_last_success_timestamp_seconds");
         last_seconds.set(last.map_or(0.0, seconds));
         *self.lock() = Some(Known { clock, last, has_failed: false, last_seconds });

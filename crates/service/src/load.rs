@@ -17,9 +17,9 @@ pub(crate) struct Load {
 
 impl Load {
     pub(crate) fn new() -> Self {
-        describe_gauge!("kvstore_requests_in_flight", "Requests being answered.");
-        describe_gauge!("kvstore_in_flight_bytes", Unit::Bytes, "Bytes of bodies and answers in flight.");
-        describe_gauge!("kvstore_listeners", "Clients that wait for changes.");
+        describe_gauge!("kvstore_requests_in_flight", "Requests in progress.");
+        describe_gauge!("kvstore_in_flight_bytes", Unit::Bytes, "Memory reserved for request and response bodies.");
+        describe_gauge!("kvstore_listeners", "Watchers: clients that are waiting for changes.");
         Self {
             working: AtomicIsize::new(0),
             exempt: AtomicIsize::new(0),

@@ -32,8 +32,8 @@ impl PendingRefusal {
 
 /// Starts every series at 0, or `increase()` would miss the first refusal.
 pub(crate) fn register_metrics() {
-    describe_counter!("kvstore_refusals_total", "Requests refused, or with an unknown outcome, by reason.");
-    describe_counter!("kvstore_shed_total", "Requests refused since too many were under way.");
+    describe_counter!("kvstore_refusals_total", "Requests that failed with status 429, 503, 504 or 507, by reason code.");
+    describe_counter!("kvstore_shed_total", "Requests rejected because too many were in flight.");
     Reason::ALL.iter().for_each(|reason| count(*reason, 0));
 }
 

@@ -2,55 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, gauge, histogram};
+use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 use parking_lot::Mutex;
-
-const HELP: [(&str, &str); 44] = [
-    ("kvstore_committer_queue_batches", "Writes that wait for the committer."),
-    ("kvstore_committer_group_batches", "Batches in a commit group."),
-    ("kvstore_committer_groups_total", "Commit groups, each written with one sync."),
-    ("kvstore_committer_batches_total", "Batches in commit groups."),
-    ("kvstore_reclaimed_entries_total", "Expired entries whose space was freed."),
-    ("kvstore_clock_ahead_seconds", "How far store time is ahead of the system clock; below 0 behind it."),
-    ("kvstore_entry_cache_hits_total", "Reads that the entry cache answered."),
-    ("kvstore_entry_cache_misses_total", "Reads that the entry cache did not answer."),
-    ("kvstore_entry_cache_bytes", "Bytes in the entry cache."),
-    ("kvstore_idempotency_bytes", "Bytes of idempotency records."),
-    ("kvstore_applied_revision", "The last revision."),
-    ("kvstore_disk_free_bytes", "Free bytes on the disk of the data directory."),
-    ("kvstore_changes_kept_seconds", "How long a client that follows the changes may be away at least."),
-    ("kvstore_engine_memtable_bytes", "Write buffers of RocksDB."),
-    ("kvstore_engine_table_files_bytes", "Table files on disk."),
-    ("kvstore_engine_table_readers_bytes", "Memory of open tables outside the block cache, estimated."),
-    ("kvstore_engine_block_cache_bytes", "Bytes in the block cache."),
-    ("kvstore_engine_block_cache_pinned_bytes", "Bytes in the block cache that are in use."),
-    ("kvstore_engine_pending_compaction_bytes", "What compaction has still to rewrite, estimated."),
-    ("kvstore_engine_running_compactions", "Compactions under way."),
-    ("kvstore_engine_running_flushes", "Flushes under way."),
-    ("kvstore_engine_last_level_read_bytes_total", "Bytes read from the tables of the last level."),
-    ("kvstore_engine_compaction_read_bytes_total", "Bytes that compaction read."),
-    ("kvstore_engine_compaction_bytes_total", "Bytes that compaction wrote."),
-    ("kvstore_engine_flush_bytes_total", "Bytes that flushes wrote."),
-    ("kvstore_engine_wal_bytes_total", "Bytes written to the write-ahead log."),
-    ("kvstore_engine_wal_syncs_total", "Syncs of the write-ahead log."),
-    ("kvstore_engine_wal_size_bytes", "Size of the write-ahead log."),
-    ("kvstore_engine_stall_seconds_total", "Time for which writes were held back since compaction was behind."),
-    ("kvstore_engine_stall_microseconds_total", "The same in microseconds, for those who used it before there were seconds."),
-    ("kvstore_engine_delayed_write_bytes_per_second", "The rate that RocksDB holds writes to; 0 without one."),
-    ("kvstore_engine_write_stopped", "1 while RocksDB takes no writes."),
-    ("kvstore_engine_background_errors", "Errors of flushes and compactions."),
-    ("kvstore_cache_state", "The cache in Redis: 0 off, 1 closed, 2 on."),
-    ("kvstore_cache_hits_total", "Reads that the cache answered."),
-    ("kvstore_cache_misses_total", "Reads that the cache had nothing for."),
-    ("kvstore_cache_bypassed_total", "Reads that did not ask the cache."),
-    ("kvstore_cache_fills_total", "Entries that were put into the cache."),
-    ("kvstore_cache_fills_refused_total", "Entries that were not put into the cache."),
-    ("kvstore_cache_errors_total", "Errors of Redis, and cached entries that could not be used."),
-    ("kvstore_cache_epoch", "The epoch of the cache's fence; grows by two at each outage."),
-    ("kvstore_cache_closings_total", "How often this node closed the cache for all nodes."),
-    ("kvstore_cache_compared_total", "Cache hits that were compared with the database."),
-    ("kvstore_cache_mismatches_total", "Cache hits that were wrong: must be 0."),
-];
 
 /// Handles that the committer's hot path uses: looked up once.
 #[derive(Clone)]
@@ -125,11 +78,66 @@ pub fn publish(stats: Vec<(&'static str, f64)>) {
 
 /// Tells a recorder what the metrics of this tier mean.
 pub fn describe_metrics() {
-    for (name, help) in HELP {
-        if name.ends_with("_total") {
-            describe_counter!(name, help);
-        } else {
-            describe_gauge!(name, help);
-        }
-    }
+    describe_gauge!("kvstore_committer_queue_batches", "Write batches waiting to be committed.");
+    describe_histogram!("kvstore_committer_group_batches", "Write batches per commit group.");
+    describe_counter!("kvstore_committer_groups_total", "Commit groups, each written with one disk sync.");
+    describe_counter!("kvstore_committer_batches_total", "Write batches in all commit groups.");
+    describe_counter!("kvstore_reclaimed_entries_total", "Expired entries removed from storage.");
+    describe_gauge!("kvstore_clock_ahead_seconds", "How far the store clock is ahead of the system clock. Negative if it is behind.");
+    describe_counter!("kvstore_entry_cache_hits_total", "Reads served from the entry cache.");
+    describe_counter!("kvstore_entry_cache_misses_total", "Reads that missed the entry cache.");
+    describe_gauge!("kvstore_entry_cache_bytes", "Size of the entry cache.");
+    describe_gauge!("kvstore_idempotency_bytes", "Size of the idempotency records. The oldest are evicted at 1 GiB.");
+    describe_gauge!("kvstore_applied_revision", "Revision of the last applied write.");
+    describe_gauge!("kvstore_disk_free_bytes", "Free space on the file system of the data directory.");
+    describe_gauge!(
+        "kvstore_changes_kept_seconds",
+        "How long a change feed client can be disconnected without missing changes, as a lower bound."
+    );
+    describe_gauge!("kvstore_engine_memtable_bytes", "Size of the RocksDB write buffers.");
+    describe_gauge!("kvstore_engine_table_files_bytes", "Size of the SST files on disk.");
+    describe_gauge!("kvstore_engine_table_readers_bytes", "Estimated memory that open SST files use outside the block cache.");
+    describe_gauge!("kvstore_engine_block_cache_bytes", "Size of the block cache.");
+    describe_gauge!(
+        "kvstore_engine_block_cache_pinned_bytes",
+        "Pinned part of the block cache. It includes the top-level index and filter of each open SST file, so it grows with the data."
+    );
+    describe_gauge!("kvstore_engine_pending_compaction_bytes", "Estimated bytes that compaction still has to rewrite.");
+    describe_gauge!("kvstore_engine_running_compactions", "Compactions in progress.");
+    describe_gauge!("kvstore_engine_running_flushes", "Flushes in progress.");
+    describe_counter!(
+        "kvstore_engine_last_level_read_bytes_total",
+        "Bytes read for any purpose from last-level SST files, which hold most of the data."
+    );
+    describe_counter!("kvstore_engine_compaction_read_bytes_total", "Bytes read by compactions.");
+    describe_counter!("kvstore_engine_compaction_bytes_total", "Bytes written by compactions.");
+    describe_counter!("kvstore_engine_flush_bytes_total", "Bytes written by flushes.");
+    describe_counter!("kvstore_engine_wal_bytes_total", "Bytes written to the write-ahead log.");
+    describe_counter!("kvstore_engine_wal_syncs_total", "Syncs of the write-ahead log.");
+    describe_gauge!("kvstore_engine_wal_size_bytes", "Size of the write-ahead log, including the part retained for the change feed.");
+    describe_counter!("kvstore_engine_stall_seconds_total", "Time that writes waited for compaction, in whole seconds.");
+    describe_counter!("kvstore_engine_stall_microseconds_total", "Time that writes waited for compaction, in microseconds.");
+    describe_gauge!(
+        "kvstore_engine_delayed_write_bytes_per_second",
+        "Rate to which RocksDB throttles writes, or 0 if it is not throttling."
+    );
+    describe_gauge!("kvstore_engine_write_stopped", "1 while RocksDB has stopped accepting writes.");
+    describe_gauge!("kvstore_engine_background_errors", "Errors during flushes and compactions.");
+    describe_gauge!(
+        "kvstore_cache_state",
+        "State of the Redis cache: 0 is off, 1 is closed (Redis is available, but cached entries are ignored), and 2 is on."
+    );
+    describe_counter!("kvstore_cache_hits_total", "Reads served from the Redis cache.");
+    describe_counter!("kvstore_cache_misses_total", "Reads that missed the Redis cache.");
+    describe_counter!("kvstore_cache_bypassed_total", "Reads that bypassed the Redis cache.");
+    describe_counter!("kvstore_cache_fills_total", "Entries added to the Redis cache.");
+    describe_counter!(
+        "kvstore_cache_fills_refused_total",
+        "Entries not cached because a write was in progress, another reader was first, or Redis was full."
+    );
+    describe_counter!("kvstore_cache_errors_total", "Redis errors, including failed connections and unusable cached entries.");
+    describe_gauge!("kvstore_cache_epoch", "Epoch of the fence that invalidates the whole cache. Each outage increases it by two.");
+    describe_counter!("kvstore_cache_closings_total", "Times that this node suspended caching for all nodes.");
+    describe_counter!("kvstore_cache_compared_total", "Cache hits that were verified against the database.");
+    describe_counter!("kvstore_cache_mismatches_total", "Cache hits that differed from the database. Any value above 0 indicates a bug.");
 }

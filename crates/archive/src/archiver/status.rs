@@ -158,11 +158,17 @@ impl Status {
 }
 
 pub(super) fn describe_metrics() {
-    describe_gauge!(BEHIND_SECONDS, "For how long a restore from the archive has lacked writes.");
-    describe_gauge!(BEHIND_BYTES, "Log that was written since the start, and is not archived.");
-    describe_gauge!(LAST_SNAPSHOT, "When the newest snapshot in the archive was taken; 0 without one.");
-    describe_gauge!(PROBLEM, "1 while the archive has a problem of this kind. The field archive.problem in health describes it.");
-    describe_counter!(REQUESTS_METRIC, "Requests to the archive's storage. A listing or a deletion counts once, whatever its pages.");
+    describe_gauge!(
+        BEHIND_SECONDS,
+        "How long the archive has been missing writes or a snapshot that a restore needs. 0 if it is up to date, and on followers."
+    );
+    describe_gauge!(BEHIND_BYTES, "Size of the log written since startup and not yet archived.");
+    describe_gauge!(LAST_SNAPSHOT, "Unix time of the newest archive snapshot, or 0 if there is none.");
+    describe_gauge!(PROBLEM, "1 while the archive has a problem of this kind. The health field `archive.problem` describes it.");
+    describe_counter!(
+        REQUESTS_METRIC,
+        "Archive storage operations: `put`, `get`, `list` or `delete`. A paginated listing or deletion counts once."
+    );
     [BEHIND_SECONDS, BEHIND_BYTES, LAST_SNAPSHOT].into_iter().for_each(|name| gauge!(name).set(0));
     PROBLEM_KINDS.into_iter().for_each(|kind| gauge!(PROBLEM, "kind" => kind).set(0));
 }

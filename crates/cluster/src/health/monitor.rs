@@ -57,17 +57,26 @@ impl<E: Replica> Member<E> {
 }
 
 pub(crate) fn describe_metrics() {
-    metrics::describe_gauge!("kvstore_cluster_has_leader", "1 where this node reaches a leader and a majority.");
-    metrics::describe_gauge!("kvstore_cluster_is_leader", "1 where this node is that leader.");
-    metrics::describe_gauge!("kvstore_cluster_term", "The Raft term; it grows with each election.");
-    metrics::describe_counter!("kvstore_cluster_leader_changes_total", "Leaderships that this node has seen begin.");
-    metrics::describe_gauge!("kvstore_cluster_voters", "Members with a vote.");
-    metrics::describe_gauge!("kvstore_cluster_nodes_to_spare", "How many more nodes may fail before writes stop.");
-    metrics::describe_gauge!("kvstore_cluster_lag_entries", "Entries of the log that a member is behind.");
-    metrics::describe_gauge!("kvstore_cluster_node_reachable", "1 where a member answers this node.");
-    metrics::describe_gauge!("kvstore_cluster_sync_delay_seconds", "How long an append to this node's log waits for the disk.");
-    metrics::describe_counter!("kvstore_cluster_misplaced_total", "Log entries that did not match this node's state.");
-    metrics::describe_gauge!("kvstore_cluster_diverged", "1 if this node has diverged from its cluster and waits for an operator.");
+    metrics::describe_gauge!("kvstore_cluster_has_leader", "1 if this node can reach a leader and a quorum.");
+    metrics::describe_gauge!("kvstore_cluster_is_leader", "1 if this node is the leader and can reach a quorum.");
+    metrics::describe_gauge!("kvstore_cluster_term", "Current Raft term, which increases with each election.");
+    metrics::describe_counter!("kvstore_cluster_leader_changes_total", "Leader changes that this node has observed.");
+    metrics::describe_gauge!("kvstore_cluster_voters", "Number of voting members.");
+    metrics::describe_gauge!("kvstore_cluster_nodes_to_spare", "Failure tolerance: how many more nodes can fail before writes stop.");
+    metrics::describe_gauge!(
+        "kvstore_cluster_lag_entries",
+        "Replication lag of the member with this URL, excluding entries from the last half second. NaN for a former member."
+    );
+    metrics::describe_gauge!(
+        "kvstore_cluster_node_reachable",
+        "1 if the member with this URL responds to this node. NaN for a former member."
+    );
+    metrics::describe_gauge!("kvstore_cluster_sync_delay_seconds", "Current disk latency of an append to this node's Raft log.");
+    metrics::describe_counter!(
+        "kvstore_cluster_misplaced_total",
+        "Log entries that did not match this node's state. Each one raises the divergence alarm."
+    );
+    metrics::describe_gauge!("kvstore_cluster_diverged", "1 if this node has raised the divergence alarm and needs an operator.");
     metrics::counter!("kvstore_cluster_leader_changes_total").increment(0);
     metrics::counter!("kvstore_cluster_misplaced_total").increment(0);
 }

@@ -50,10 +50,10 @@ pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
         .and_then(PrometheusBuilder::install_recorder)
         .context("the metrics recorder can't be started")?;
     kvstore_storage::describe_metrics();
-    metrics::describe_gauge!("process_resident_memory_bytes", metrics::Unit::Bytes, "Memory that the process holds");
-    metrics::describe_counter!("kvstore_log_lines_lost_total", "Log lines that nobody read");
-    metrics::describe_gauge!("kvstore_build_info", "1, with the version as its label");
-    metrics::describe_gauge!("process_start_time_seconds", metrics::Unit::Seconds, "When the process was started, in seconds since 1970");
+    metrics::describe_gauge!("process_resident_memory_bytes", metrics::Unit::Bytes, "Resident memory of the process.");
+    metrics::describe_counter!("kvstore_log_lines_lost_total", "Log lines dropped because stderr was no longer being read.");
+    metrics::describe_gauge!("kvstore_build_info", "Always 1. The label contains the server version.");
+    metrics::describe_gauge!("process_start_time_seconds", metrics::Unit::Seconds, "Unix time at which the process started.");
     metrics::gauge!("process_start_time_seconds").set(SystemClock::default().wall().whole_seconds() as f64);
     metrics::counter!("kvstore_log_lines_lost_total").absolute(0);
     metrics::gauge!("kvstore_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);

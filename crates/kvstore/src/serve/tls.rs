@@ -117,7 +117,7 @@ async fn look_after(identity: Arc<Identity>, mut reloads: Reloads) {
     metrics::describe_gauge!(
         "kvstore_tls_certificate_expiry_timestamp_seconds",
         metrics::Unit::Seconds,
-        "When the certificate of the server ends, in seconds since 1970."
+        "Unix time at which the server certificate expires. Requires TLS."
     );
     let ends_at = metrics::gauge!("kvstore_tls_certificate_expiry_timestamp_seconds");
     let mut ticks = interval(LOOK_EVERY);

@@ -102,7 +102,7 @@ impl WriteAheadLog {
         let (last, _) = recovered.last();
         let closed = ClosedSegments::read(dir, store, last.number)?;
         let name = Name::new(dir, store, recovered.next_segment());
-        metrics::describe_histogram!(SYNC_METRIC, metrics::Unit::Seconds, "Time that a sync of the log takes.");
+        metrics::describe_histogram!(SYNC_METRIC, metrics::Unit::Seconds, "Time to sync the write-ahead log or the Raft log to disk.");
         let log = Self {
             store: store.to_owned(),
             last,
