@@ -1,74 +1,89 @@
 //! `Exit`: every code that the binary exits with.
 
-/// Why the process ends. Scripts rely on the numbers.
+/// The exit codes. Scripts rely on the numbers, and `docs/reference/commands.md` is generated from the variants' doc comments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Exit {
-    /// It did what was asked; of a server: it was told to stop, and stopped in order.
+    /// The command succeeded, or the server shut down cleanly after a signal.
     Ok = 0,
-    /// The key is absent (`get`, `delete`), the node says it is unhealthy (`health`), or there is a problem (`doctor`, `cluster status`).
+    /// The key was not found, the node is unhealthy, or `doctor` or `cluster status` found a problem.
     Absent = 1,
-    /// Wrong usage or settings, or a request that the server refused.
+    /// The usage or settings are invalid, or the server or object storage rejected a request. `restore` also uses this code if the
+    /// requested point in time is missing or ambiguous, or if `--if-new` finds a stale data directory.
     Error = 2,
-    /// `serve`, `backup`, `restore`, `check`: a directory can't be used: in use, not writable, full, not ours, of a newer version.
+    /// A directory is in use, is not writable, is on a full disk, does not belong to kvstore, or was written by a newer version.
     DataDir = 3,
-    /// `serve`, `backup`, `restore`, `check`: the data is damaged.
+    /// The data is corrupt. Restarting does not help, so restore a backup.
     Damaged = 4,
-    /// `serve`: a write or sync failed, or did not end before a stop, so what it left behind is not known.
+    /// A write or sync failed, or did not finish before shutdown. Restart the server, which checks its log at startup.
     StoreFailed = 5,
-    /// `serve`: the address can't be listened on.
+    /// The server cannot listen on its address.
     Listen = 6,
-    /// No server or object storage could be reached, or it broke off.
+    /// The server or object storage is unreachable or did not respond in time. `serve` uses this code only the first time that it starts
+    /// with an archive location.
     Unreachable = 7,
-    /// The condition of a write did not hold.
+    /// A precondition failed. Read the key again before you retry the write.
     Condition = 8,
-    /// `serve`: the server stopped in order, but its last writes exist only in the data directory and not in the archive.
+    /// The server stopped before its last writes were archived. Keep the data directory, and restart the server with `--archive`.
     Unarchived = 9,
-    /// A signal cut it short; of `serve`: the second one.
+    /// A signal interrupted the command, or a second signal interrupted the server's shutdown.
     Killed = 130,
 }
 
-pub(crate) const HELP: &str = "Exit codes: 0 done; 1 there is no such key, the node is unhealthy, or there is a problem; 2 wrong usage, or the \
-server refused; 3 a directory can't be used; 4 the data is damaged; 5 a write or sync failed; 6 the address can't be listened on; 7 the server \
-can't be reached; 8 a condition did not hold; 9 the last writes were not archived; 130 a signal cut it short. Each command's --help has its own.";
+/// Exit codes for the top-level help. `kvstore man` parses these lists, so separate the codes with semicolons.
+pub(crate) const HELP: &str = "Exit codes: 0 success; 1 the key was not found or a check failed; 2 invalid usage or a rejected request; \
+3 a directory is unusable; 4 the data is corrupt; 5 a write or sync failed; 6 the listen address is unavailable; 7 the server is \
+unreachable; 8 a precondition failed; 9 the last writes were not archived; 130 interrupted by a signal.\n\
+The help for each command lists the exit codes that it uses.";
 
-/// The list for the help of `get` and `list`.
-pub(crate) const READ_HELP: &str =
-    "Exit codes: 0 done; 1 there is no such key; 2 wrong usage, or the server refused; 7 the server can't be reached.";
+/// Exit codes of `get`.
+pub(crate) const READ_HELP: &str = "Exit codes: 0 success; 1 the key was not found; 2 invalid usage or a rejected request; 7 the server \
+is unreachable.";
 
-pub(crate) const KEY_HELP: &str = "Exit codes: 0 done; 1 there is no such key; 2 wrong usage, or the server refused; 7 the server can't be \
-reached; 8 the condition did not hold.";
+/// Exit codes of `delete`.
+pub(crate) const KEY_HELP: &str = "Exit codes: 0 success; 1 the key was not found; 2 invalid usage or a rejected request; 7 the server \
+is unreachable; 8 a precondition failed.";
 
-/// The list for the help of the other verbs that ask a server.
-pub(crate) const CLIENT_HELP: &str =
-    "Exit codes: 0 done; 2 wrong usage, or the server refused; 7 the server can't be reached; 8 a condition did not hold.";
+/// Exit codes of `list` and `token`.
+pub(crate) const REQUEST_HELP: &str = "Exit codes: 0 success; 2 invalid usage or a rejected request; 7 the server is unreachable.";
 
-pub(crate) const WATCH_HELP: &str = "Exit codes: 0 nobody reads its output any more; 2 wrong usage, changes that the server does not keep any more, or another refusal; 7 the server \
-can't be reached; 130 a signal ended it.";
+/// Exit codes of `put` and `batch`.
+pub(crate) const CLIENT_HELP: &str = "Exit codes: 0 success; 2 invalid usage or a rejected request; 7 the server is unreachable; 8 a \
+precondition failed.";
 
-pub(crate) const HEALTH_HELP: &str = "Exit codes: 0 the node is healthy; 1 the node says that it is not; 2 wrong usage, or the server refused; 7 the server can't be reached.";
+/// Exit codes of `watch`.
+pub(crate) const WATCH_HELP: &str = "Exit codes: 0 stdout was closed; 2 invalid usage, a rejected request, or changes that the server \
+no longer retains; 7 the server is unreachable; 130 interrupted by a signal.";
 
-/// The list for `kvstore import --help` and `kvstore export --help`.
-pub(crate) const TRANSFER_HELP: &str = "Exit codes: 0 done; 2 wrong usage, entries that can't be read, written or stored, or the server refused; \
-7 the server can't be reached; 130 a signal cut it short.";
+/// Exit codes of `health`.
+pub(crate) const HEALTH_HELP: &str = "Exit codes: 0 the node is healthy; 1 the node is unhealthy; 2 invalid usage or a rejected \
+request; 7 the server is unreachable.";
 
-pub(crate) const CLUSTER_HELP: &str = "Exit codes: 0 done; 1 `status` finds no leader, or with --check any fault; 2 wrong usage, or the server refused; 3 the data directory can't be used; 4 the data \
-is damaged; 7 the server can't be reached.";
+/// Exit codes of `import` and `export`.
+pub(crate) const TRANSFER_HELP: &str = "Exit codes: 0 success; 2 invalid usage, a rejected request, or entries that could not be read, \
+written or stored; 7 the server is unreachable; 130 interrupted by a signal.";
 
-/// The list for the help of the verbs that take settings and do not serve.
-pub(crate) const SETTINGS_HELP: &str = "Exit codes: 0 done; 2 wrong usage or settings, or a database that can't be reached or refused.";
+/// Exit codes of `cluster`.
+pub(crate) const CLUSTER_HELP: &str = "Exit codes: 0 success; 1 `status` found no leader, or `status --check` found a problem; 2 \
+invalid usage or a rejected request; 3 the data directory is unusable; 4 the data is corrupt; 7 the server is unreachable.";
 
-/// The list for the help of the verbs that tell of the binary alone.
-pub(crate) const LOCAL_HELP: &str = "Exit codes: 0 done; 2 wrong usage, or an output that can't be written.";
+/// Exit codes of `config` and `migrate`.
+pub(crate) const SETTINGS_HELP: &str = "Exit codes: 0 success; 2 invalid usage or settings, or the database is unreachable or returned \
+an error.";
 
-/// The list for `kvstore backup --help`.
-pub(crate) const BACKUP_HELP: &str = "Exit codes: 0 done; 2 wrong usage, or the server refused; 3 a directory can't be used: it \
-holds something, is full, or is not a backup that this version reads; 4 the backup is damaged; 7 the server can't be reached, or broke off; 130 a signal cut it short.";
+/// Exit codes of `version`, `completions` and `man`.
+pub(crate) const LOCAL_HELP: &str = "Exit codes: 0 success; 2 invalid usage, or the output could not be written.";
 
-pub(crate) const SERVE_HELP: &str = "Exit codes: 0 stopped by a signal; 2 wrong usage or settings; 3 the data directory can't be used; \
-4 the data is damaged; 5 a write or sync failed while running; 6 the address can't be listened on; 7 the archive's storage \
-can't be reached at the first start with it; 9 it stopped before its last writes were archived; 130 a second signal cut the shutdown short.\n\
-Settings: flags go before the environment, the environment before the file, the file before the defaults.";
+/// Exit codes of `backup`.
+pub(crate) const BACKUP_HELP: &str = "Exit codes: 0 success; 2 invalid usage, a rejected request, or an incomplete transfer; 3 the \
+directory is unusable or not empty, the disk is full, or the backup format is unsupported; 4 the backup is corrupt; 7 the server is \
+unreachable; 130 interrupted by a signal.";
+
+/// Exit codes of `serve`, and the precedence of its settings.
+pub(crate) const SERVE_HELP: &str = "Exit codes: 0 clean shutdown after a signal; 2 invalid usage or settings; 3 the data directory is \
+unusable; 4 the data is corrupt; 5 a write or sync failed; 6 the listen address is unavailable; 7 the archive location is unreachable \
+on its first use; 9 the last writes were not archived; 130 a second signal interrupted the shutdown.\n\
+Settings: flags override environment variables, which override the settings file, which overrides the defaults.";
 
 /// Ends the process at once. Static destructors do not run: threads of RocksDB may still use what they destroy, and abort.
 pub(crate) fn now(exit: Exit) -> ! {

@@ -18,27 +18,33 @@ use crate::{
     settings::{self, Given},
 };
 
-/// Which server, and as whom.
+/// Options that select the server and authenticate with it.
 #[derive(Debug, Args)]
 pub(crate) struct Server {
-    /// The server's URL; for https://, HTTPS_PROXY and NO_PROXY count
-    #[arg(long, env = "KVSTORE_URL", value_name = "URL", default_value = "http://127.0.0.1:8000")]
+    /// URL of the server
+    ///
+    /// For `https://` URLs, the command honors `HTTPS_PROXY` and `NO_PROXY`.
+    #[arg(long, env = "KVSTORE_URL", value_name = "URL", default_value = "http://127.0.0.1:8000", help_heading = "Connection options")]
     url: String,
 
-    /// The server's token
-    #[arg(long, env = "KVSTORE_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    /// Bearer token to authenticate with
+    #[arg(long, env = "KVSTORE_TOKEN", hide_env_values = true, value_name = "TOKEN", help_heading = "Connection options")]
     token: Option<String>,
 
-    /// For https://: a PEM file with the certificates that are trusted, of authorities or of the server, in place of those of this machine
-    #[arg(long, env = "KVSTORE_CA_FILE", value_name = "FILE")]
+    /// PEM file with the CA or server certificates to trust [default: the system's CA certificates]
+    #[arg(long, env = "KVSTORE_CA_FILE", value_name = "FILE", help_heading = "Connection options")]
     ca_file: Option<PathBuf>,
 
-    /// Give up on a request when the server has been silent, or has put it off, for so long
+    /// How long to wait for a server that does not respond or keeps asking for a retry
     #[arg(long, value_name = "SECONDS", default_value_t = limits::CLIENT_READ_MS_MAX / 1_000, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(help_heading = "Connection options")]
     timeout: u64,
 
-    /// Repeat a request so often at most after a lost connection, 502, 503 or 504; with 0 not after 429 either [default: until --timeout]
-    #[arg(long, env = "KVSTORE_RETRIES", value_name = "COUNT")]
+    /// Maximum number of retries per request [default: retry until the timeout]
+    ///
+    /// A request is retried after a lost connection or status 429, 502, 503 or 504, but only if it is a read, has an idempotency key, or
+    /// was certainly not applied. Retries after 429 do not count toward this limit, and 0 disables all retries.
+    #[arg(long, env = "KVSTORE_RETRIES", value_name = "COUNT", help_heading = "Connection options")]
     retries: Option<u32>,
 }
 

@@ -7,10 +7,10 @@ use kvstore_transfer::Dialect;
 
 use crate::limits::TRANSFER_RETRY_SECONDS_DEFAULT;
 
-/// How long a transfer waits for its server.
+/// The retry option of `import` and `export`.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct RetryArgs {
-    /// Seconds for which a server that went away, or asks to come later, is waited for
+    /// How long to keep retrying while the server is unavailable or overloaded
     #[arg(long, value_name = "SECONDS", default_value_t = TRANSFER_RETRY_SECONDS_DEFAULT)]
     retry_for: u64,
 }
@@ -21,15 +21,15 @@ impl RetryArgs {
     }
 }
 
-/// How a table is written.
+/// Options that describe a CSV dialect.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args)]
 pub(crate) struct DialectArgs {
-    /// Of a table: the sign between cells, one of , ; | and tab
-    #[arg(long, value_name = "SIGN", value_parser = parse_delimiter)]
+    /// CSV field delimiter: a comma, a semicolon, `|` or `tab`
+    #[arg(long, value_name = "CHAR", value_parser = parse_delimiter, help_heading = "CSV options")]
     pub(crate) delimiter: Option<u8>,
 
-    /// Of a table: the decimal sign [default: a comma where the delimiter is a semicolon, else a point]
-    #[arg(long, value_name = "SIGN")]
+    /// CSV decimal separator [default: a comma if the delimiter is a semicolon, otherwise a point]
+    #[arg(long, value_name = "CHAR", help_heading = "CSV options")]
     pub(crate) decimal: Option<Decimal>,
 }
 
@@ -43,7 +43,7 @@ impl From<DialectArgs> for Dialect {
     }
 }
 
-/// The sign before the decimals.
+/// The decimal separator in a CSV file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Decimal {
     #[value(name = ".", alias = "point")]

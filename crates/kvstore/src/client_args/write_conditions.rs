@@ -5,25 +5,27 @@ use kvstore_types::{Condition, IdempotencyKey, Revision};
 
 use super::server::parse_idempotency_key;
 
-/// The conditions of a put.
+/// Preconditions for `put`.
 #[derive(Debug, Args)]
 pub(crate) struct PutConditions {
     #[command(flatten)]
     present: Conditions,
 
-    /// Only if the key is not there
+    /// Write only if the key does not exist
     #[arg(long, conflicts_with = "if_match")]
     if_absent: bool,
 }
 
-/// The conditions of any write.
+/// Options shared by `put` and `delete` that make a write conditional or safe to retry.
 #[derive(Debug, Args)]
 pub(crate) struct Conditions {
-    /// Only if the key has this revision; `*` asks that it is there
+    /// Require the key to have this revision, or with `*` just to exist
     #[arg(long, value_name = "REVISION", value_parser = parse_match)]
     if_match: Option<Condition>,
 
-    /// Makes a repeat safe: the same write under the same key is applied once
+    /// Idempotency key that makes it safe to repeat the command
+    ///
+    /// The server applies the same write with the same idempotency key only once.
     #[arg(long, value_name = "KEY", value_parser = parse_idempotency_key)]
     idempotency_key: Option<IdempotencyKey>,
 }

@@ -37,22 +37,22 @@ use crate::{
     },
 };
 
-/// Copy a running server's data into a directory
+/// Back up a running server to a directory
 ///
-/// The copy is consistent: every write acknowledged before it began is in it. The server goes on serving. `kvstore restore` makes a
-/// data directory of it, and `kvstore check` reads all of it.
+/// The backup is consistent and contains every write acknowledged before it started. The server keeps serving requests. Use `kvstore check`
+/// to verify the backup and `kvstore restore` to restore it.
 #[derive(Debug, Args)]
 #[command(after_help = BACKUP_HELP)]
 pub(super) struct Backup {
-    /// The directory to make; it must not exist yet, or be empty
+    /// Directory for the backup, which must be empty or not exist yet
     dir: PathBuf,
 
-    /// How fast the server sends, in MiB per second; 0 for as fast as it can [default: 64]
+    /// Maximum transfer rate in MiB per second, or 0 for no limit [default: 64]
     #[arg(long, value_name = "MIB")]
     rate_mb: Option<u32>,
 
-    /// How progress is shown on stderr
-    #[arg(long, value_name = "FORM", default_value = "auto")]
+    /// How to report progress on stderr
+    #[arg(long, value_name = "FORMAT", default_value = "auto")]
     progress: Shown,
 
     #[command(flatten)]

@@ -23,19 +23,21 @@ use crate::{
     terminal::output::{self, OutputArgs},
 };
 
-/// Store and delete many keys at once: all of them, or none
+/// Write and delete several keys atomically
 ///
-/// Takes lines of JSON, a JSON array, or the API's {"items": [...]}. An item has "key" and "value", and may have "encoding": "base64",
-/// "content_type", "ttl" in seconds, "if_match" (a revision, or "*") and "if_none_match": "*". In place of "value" stands "merge" with members
-/// to change, "increment" with a number, "delete": true, or "check": true with a condition. One item that can't be done fails the batch.
-/// For more than 10,000 items there is `kvstore import`.
+/// The input is NDJSON, a JSON array, or an object with an `items` array. Each item has a `key` and one of `value`, `merge`, `increment`,
+/// `"delete": true` or `"check": true`. Optional fields are `"encoding": "base64"`, `content_type`, `ttl` in seconds, and the preconditions
+/// `if_match` (a revision or `"*"`) and `"if_none_match": "*"`. If any item fails, nothing is written. For more than 10,000 items, use
+/// `kvstore import`.
 #[derive(Debug, Args)]
 pub(super) struct Batch {
-    /// The file; `-` reads from stdin
+    /// Input file, or `-` for stdin
     #[arg(default_value = "-")]
     file: PathBuf,
 
-    /// Makes a repeat safe: the same key with the same items is applied once
+    /// Idempotency key that makes it safe to repeat the command
+    ///
+    /// The server applies the same batch with the same idempotency key only once.
     #[arg(long, value_name = "KEY", value_parser = parse_idempotency_key)]
     idempotency_key: Option<IdempotencyKey>,
 

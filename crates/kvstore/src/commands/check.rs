@@ -30,34 +30,38 @@ use crate::{
     },
 };
 
-const HELP: &str = "Exit codes: 0 sound; 2 wrong usage; 3 the directory can't be checked: in use, not ours, of a newer version; 4 damaged; \
-7 the object storage can't be reached.\n\
-Each finding is a line on stdout: its place, its key with control characters escaped, and what is wrong.\n\
-With -o json each is a line {\"finding\": {...}} or {\"note\": ...}, and the last line says what was read and how many findings there were.";
+const HELP: &str = "Exit codes: 0 no corruption was found; 2 invalid usage; 3 the directory is in use, does not belong to kvstore, or \
+was written by a newer version; 4 the data is corrupt; 7 the object storage is unreachable.\n\
+Each finding is printed on stdout as one line with its location, its key (with control characters escaped) and the problem.\n\
+With `-o json`, each line is {\"finding\": {...}} or {\"note\": ...}, and the last line summarizes the data read and the number of \
+findings.";
 
-/// Read everything in a data directory, a backup or an archive, and report damage
+/// Check a data directory, a backup or an archive for corruption
 ///
-/// No server may use a data directory; an archive may be in use. Nothing is changed.
+/// The check reads all data and changes nothing. Stop the server before you check its data directory. An archive can be checked while it is
+/// in use.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct Check {
-    /// A backup, a data directory, or the place of an archive: `s3://BUCKET/PATH`, or a directory
+    /// Backup, data directory or archive location (`s3://BUCKET/PATH` or a directory)
     dir: Option<PathBuf>,
 
-    /// The data directory, if none is named before
+    /// Data directory to check if no other location is specified
     #[arg(long, env = "KVSTORE_DATA_DIR", value_name = "DIR", required_unless_present = "dir")]
     data_dir: Option<PathBuf>,
 
-    /// Run a restore drill: restore the archive into a temporary directory, open and check the store, and report the age of its last write
+    /// Test an archive by restoring it into a temporary directory
+    ///
+    /// The command opens and checks the restored store, and reports the age of its last write.
     #[arg(long)]
     restore: bool,
 
-    /// The directory in which --restore creates its temporary directory. It needs space for the data [default: $TMPDIR or /tmp]
+    /// Directory with enough space for the temporary data of `--restore` [default: `$TMPDIR` or `/tmp`]
     #[arg(long, value_name = "DIR", requires = "restore")]
     temp_dir: Option<PathBuf>,
 
-    /// How progress is shown on stderr
-    #[arg(long, value_name = "FORM", default_value = "auto")]
+    /// How to report progress on stderr
+    #[arg(long, value_name = "FORMAT", default_value = "auto")]
     progress: Shown,
 
     #[command(flatten)]

@@ -23,7 +23,7 @@ use crate::{
 const ANSWERS_MAX: Duration = Duration::from_secs(3);
 const ANSWERS_EVERY: Duration = Duration::from_millis(100);
 
-/// Show and change the nodes of a cluster
+/// Show and change cluster membership
 #[derive(Debug, Args)]
 pub(super) struct Cluster {
     #[command(subcommand)]
@@ -32,20 +32,28 @@ pub(super) struct Cluster {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the nodes: id, URL, role, entries behind, milliseconds since the last answer, and "ok" or what is wrong
+    /// List the cluster nodes and their state
+    ///
+    /// Each line shows a node's ID, URL, role, lag in log entries, milliseconds since its last response, and either "ok" or a problem.
     Status(Status),
-    /// Take an empty node in, and wait until it has the data; or give a member its new address
+    /// Add an empty node, or change the address of a member
+    ///
+    /// The command waits until the new node has received the data.
     Add(Add),
-    /// Take an empty node in, in place of a lost one
+    /// Replace a lost node with an empty one
     Replace(Replace),
-    /// Let a node go
+    /// Remove a node from the cluster
     Remove(Chosen),
-    /// Hand the lead to a node
+    /// Transfer leadership to a node
     Lead(Chosen),
-    /// Make the data of a single node, which is stopped, the beginning of a cluster
+    /// Convert a standalone node into the first node of a cluster
+    ///
+    /// Stop the node first.
     #[command(mut_args = hide_unused)]
     Init(Box<Given>),
-    /// Go on with this node alone, which is stopped: for when a majority of the nodes is lost for good
+    /// Create a single-node cluster from this node's data after a permanent loss of quorum
+    ///
+    /// Stop the node first. Writes that reached only the lost nodes are not recovered.
     #[command(mut_args = hide_unused)]
     Recover(Box<Given>),
 }
@@ -58,7 +66,9 @@ fn hide_unused(setting: Arg) -> Arg {
 
 #[derive(Debug, Args)]
 struct Status {
-    /// Exit with 1 unless all nodes answer now and are "ok", and one is to spare: then one of them may be restarted
+    /// Exit with 1 unless it is safe to restart one node
+    ///
+    /// A restart is safe if every node responds and is healthy, and the cluster can tolerate a failure.
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -67,7 +77,7 @@ struct Status {
 
 #[derive(Debug, Args)]
 struct Add {
-    /// Where the other nodes reach it
+    /// URL at which the other nodes can reach the node
     #[arg(value_name = "NODE_URL")]
     node: String,
     #[command(flatten)]
@@ -76,9 +86,9 @@ struct Add {
 
 #[derive(Debug, Args)]
 struct Replace {
-    /// The id of the lost node, or its URL
+    /// ID or URL of the lost node
     lost: String,
-    /// Where the other nodes reach the new one
+    /// URL at which the other nodes can reach the new node
     #[arg(value_name = "NODE_URL")]
     node: String,
     #[command(flatten)]
@@ -87,7 +97,7 @@ struct Replace {
 
 #[derive(Debug, Args)]
 struct Chosen {
-    /// The node's id, or its URL
+    /// ID or URL of the node
     id: String,
     #[command(flatten)]
     server: Server,

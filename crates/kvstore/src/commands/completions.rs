@@ -5,12 +5,12 @@ use clap_complete::Shell;
 
 use crate::{exit::Exit, terminal::output};
 
-/// Print the completions for a shell
+/// Print a shell completion script
 ///
 /// For example: kvstore completions bash > /etc/bash_completion.d/kvstore
 #[derive(Debug, Args)]
 pub(super) struct Completions {
-    /// The shell
+    /// Shell to generate the script for
     shell: Shell,
 }
 

@@ -15,13 +15,13 @@ use crate::{
 /// What stands for a setting that has no value.
 const NONE: &str = "-";
 
-/// Show each setting with its value and where it came from
+/// Show the value and source of every server setting
 ///
-/// Takes what `kvstore serve` takes, and refuses what it refuses. Secrets are not shown.
+/// This command validates the settings in the same way as `kvstore serve`. It hides secrets.
 #[derive(Debug, Args)]
 pub(super) struct Config {
-    /// The form [default: table on a terminal, plain otherwise]
-    #[arg(long, short, value_name = "FORM")]
+    /// Output format [default: table on a terminal, otherwise plain]
+    #[arg(long, short, value_name = "FORMAT")]
     output: Option<ConfigForm>,
 
     #[command(flatten)]
@@ -30,9 +30,9 @@ pub(super) struct Config {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum ConfigForm {
-    /// Columns
+    /// A table with aligned columns
     Table,
-    /// A line per setting: name, tab, value, tab, source
+    /// One line per setting, with its name, value and source separated by tabs
     Plain,
     /// One JSON document
     Json,

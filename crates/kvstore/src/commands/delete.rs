@@ -25,18 +25,18 @@ use crate::{
     },
 };
 
-/// Delete a key, or with --prefix all keys that begin with a text
+/// Delete a key, or all keys with a prefix
 #[derive(Debug, Args)]
 pub(super) struct Delete {
-    /// The key
+    /// Key to delete
     #[arg(value_parser = parse_key, required_unless_present = "prefix")]
     key: Option<Key>,
 
-    /// Delete all keys that begin with this; on a terminal, after a question with their number
-    #[arg(long, value_name = "TEXT", conflicts_with_all = ["key", "if_match", "idempotency_key"])]
+    /// Delete all keys with this prefix, after showing their number and asking for confirmation
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["key", "if_match", "idempotency_key"])]
     prefix: Option<String>,
 
-    /// With --prefix: do not ask
+    /// Delete a prefix without asking for confirmation
     #[arg(long, short, requires = "prefix")]
     yes: bool,
 

@@ -29,16 +29,17 @@ use crate::{
     terminal::output,
 };
 
-const HELP: &str = "Exit codes: 0 nothing that keeps a server from serving; 1 at least one problem; 2 wrong usage. Warnings do not count.";
+const HELP: &str = "Exit codes: 0 no problems were found, although there may be warnings; 1 at least one problem was found; 2 invalid \
+usage.";
 
-/// Look for what would keep a server from serving well on this machine
+/// Check this machine and the server settings for problems
 ///
-/// Takes what `kvstore serve` takes. Nothing stays changed, and a server that runs is not disturbed.
+/// Use the same settings as for `kvstore serve`. The checks leave no changes behind and do not disturb a running server.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct Doctor {
-    /// The form [default: plain]
-    #[arg(long, short, value_name = "FORM")]
+    /// Output format [default: plain]
+    #[arg(long, short, value_name = "FORMAT")]
     output: Option<DoctorForm>,
 
     #[command(flatten)]
@@ -47,7 +48,7 @@ pub(super) struct Doctor {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum DoctorForm {
-    /// A line for each thing, and what to do below it
+    /// One line per check, followed by advice if there is a problem
     Plain,
     /// One JSON document
     Json,

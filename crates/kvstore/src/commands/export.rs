@@ -20,65 +20,70 @@ use crate::{
     terminal::{output, progress::Shown},
 };
 
-/// Write keys and values as lines of JSON, as `import` takes them
+/// Export entries as NDJSON or CSV
 ///
-/// Each line is an object with "key" and "value", with "encoding": "base64" where the value is not text, and "expires_at" where it
-/// expires. Each page of the range is one snapshot, and no key that is there throughout is left out; the whole is no single snapshot.
-/// Files named *.gz and *.zst are compressed. A file is made under its name with .part, and gets the name once it is whole.
+/// Each NDJSON line has a `key` and a `value`, plus `"encoding": "base64"` for binary values and `expires_at` for entries that expire. The
+/// export is not a consistent snapshot, although each page is. It includes every key that exists for the whole export.
 #[derive(Debug, Args)]
 pub(super) struct Export {
-    /// The file; stdout without it, or with `-`
+    /// Output file, or `-` for stdout [default: stdout]
+    ///
+    /// Files named `*.gz` or `*.zst` are compressed. The file has the suffix `.part` until it is complete.
     file: Option<PathBuf>,
 
-    /// Only keys that begin with this
-    #[arg(long, short, value_name = "TEXT")]
+    /// Export only keys with this prefix
+    #[arg(long, short, value_name = "PREFIX", help_heading = "Key range options")]
     prefix: Option<String>,
 
-    /// Only this key and those after it
-    #[arg(long, value_name = "KEY", value_parser = parse_key)]
+    /// First key of the range (inclusive)
+    #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = "Key range options")]
     start: Option<Key>,
 
-    /// Only this key and those before it
-    #[arg(long, value_name = "KEY", value_parser = parse_key)]
+    /// Last key of the range (inclusive)
+    #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = "Key range options")]
     end: Option<Key>,
 
-    /// How the file is written
+    /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "ndjson")]
     format: Format,
 
-    /// Of a table: a column for each member of the documents. The range is read twice
-    #[arg(long)]
+    /// Write a CSV column for each field of the JSON values, which requires reading the range twice
+    #[arg(long, help_heading = "CSV options")]
     columns: bool,
 
     #[command(flatten)]
     dialect: DialectArgs,
 
-    /// Of a table: begin with a byte order mark, by which Excel knows UTF-8 [default: where the delimiter is a semicolon]
-    #[arg(long)]
+    /// Write a byte order mark so that Excel detects UTF-8 [default: on if the delimiter is a semicolon]
+    #[arg(long, help_heading = "CSV options")]
     bom: bool,
 
-    /// Write documents that have line breaks without them, for jq and people; otherwise they are base64, and come back byte for byte
+    /// Remove line breaks from JSON values
+    ///
+    /// Without this option, JSON values that contain line breaks are encoded as base64 so that an import restores them byte for byte.
     #[arg(long, conflicts_with = "with_metadata")]
     compact: bool,
 
-    /// Keep version, revision and times too; `import --with-metadata` restores them into an empty store
+    /// Include versions, revisions and timestamps for `import --with-metadata`
     #[arg(long, conflicts_with = "format")]
     with_metadata: bool,
 
-    /// Go on with an export to this file that broke off
+    /// Resume an interrupted export to the same file
     #[arg(long, conflicts_with = "force")]
     resume: bool,
 
-    /// Replace the file if it is there, or begin again with one that broke off; the old file stays until the new one is whole
+    /// Overwrite an existing file, or restart an interrupted export
+    ///
+    /// The old file is kept until the new one is complete.
     #[arg(long)]
     force: bool,
 
-    /// Read everything, and write nothing
+    /// Read all entries without writing any output
     #[arg(long, conflicts_with_all = ["resume", "force"])]
     dry_run: bool,
 
-    /// How progress is shown on stderr
-    #[arg(long, value_name = "FORM", default_value = "auto")]
+    /// How to report progress on stderr
+    #[arg(long, value_name = "FORMAT", default_value = "auto")]
     progress: Shown,
 
     #[command(flatten)]
@@ -90,9 +95,9 @@ pub(super) struct Export {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// Lines of JSON
+    /// One JSON object per line
     Ndjson,
-    /// A table for spreadsheets. Texts that one would run as formulas, or convert, get an apostrophe, which `import` takes away
+    /// CSV for spreadsheets. Strings that a spreadsheet would evaluate or convert are escaped with an apostrophe, which `import` removes
     Csv,
 }
 

@@ -14,22 +14,22 @@ use crate::{
     terminal::output,
 };
 
-/// Read a value
+/// Read the value of a key
 #[derive(Debug, Args)]
 pub(super) struct Get {
-    /// The key
+    /// Key to read
     #[arg(value_parser = parse_key)]
     key: Key,
 
-    /// The form [default: the value's bytes; on a terminal, with control characters escaped]
-    #[arg(long, short, value_name = "FORM")]
+    /// Output format [default: the raw value, with control characters escaped on a terminal]
+    #[arg(long, short, value_name = "FORMAT")]
     output: Option<EntryForm>,
 
-    /// The same as `-o json`, as scripts of earlier versions say it
+    /// Alias for `-o json`, kept for compatibility with existing scripts
     #[arg(long, hide = true, conflicts_with = "output")]
     json: bool,
 
-    /// Write the value to a file
+    /// Write the value to this file
     #[arg(long, short, value_name = "FILE", conflicts_with_all = ["output", "json"])]
     file: Option<PathBuf>,
 
@@ -37,12 +37,12 @@ pub(super) struct Get {
     server: Server,
 }
 
-/// What of an entry is printed.
+/// The output format of `get`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum EntryForm {
-    /// The value's bytes as they are, on a terminal too
+    /// The unmodified bytes of the value, even on a terminal
     Raw,
-    /// The whole entry as JSON
+    /// The entry and its metadata as JSON
     Json,
 }
 

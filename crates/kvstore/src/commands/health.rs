@@ -13,14 +13,14 @@ use crate::{
     terminal::output,
 };
 
-/// Ask a node how it is; exits with 1 where it says it is unhealthy
+/// Check the health of a node
 #[derive(Debug, Args)]
 pub(super) struct Health {
-    /// The form [default: text on a terminal, json otherwise]
-    #[arg(long, short, value_name = "FORM")]
+    /// Output format [default: text on a terminal, otherwise json]
+    #[arg(long, short, value_name = "FORMAT")]
     output: Option<HealthForm>,
 
-    /// All that the node says, in lines of text
+    /// Print the full health report as text
     #[arg(long, short)]
     verbose: bool,
 
@@ -30,7 +30,7 @@ pub(super) struct Health {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum HealthForm {
-    /// One word; with -v a line for each thing that the node says
+    /// The status as one word, or with `-v` one line per field
     Text,
     /// One JSON document
     Json,

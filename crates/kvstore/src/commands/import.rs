@@ -25,55 +25,56 @@ use crate::{
     },
 };
 
-/// Store entries from JSON, from a table, or as `export` writes them
+/// Import entries from JSON, CSV, etcd, Consul or Redis
 ///
-/// Each line is an object with "key" and "value", and may have "encoding": "base64", and "ttl" in seconds or "expires_at". Of two
-/// lines with the same key, the later one wins. What is compressed with gzip or zstd is decompressed, by its name or its first bytes.
-/// A table has the columns key and value; of any other, --key makes a document of each row.
-/// Each entry that can't be stored is shown and counted, and ends in exit code 2, unless --skip-invalid is given.
+/// Each NDJSON line has a `key` and a `value`, and optionally `"encoding": "base64"` and either `ttl` in seconds or `expires_at`. If a key
+/// appears twice, the later line wins. A CSV file needs the columns `key` and `value` unless you use `--key`. Input compressed with gzip or
+/// zstd is detected by name or content. Invalid entries are reported and cause exit code 2.
 #[derive(Debug, Args)]
 pub(super) struct Import {
-    /// The file; `-` reads from stdin
+    /// Input file, or `-` for stdin
     #[arg(required_unless_present = "from_redis")]
     file: Option<PathBuf>,
 
-    /// How the file is written [default: recognised by its content]
-    #[arg(long, value_name = "FORMAT")]
+    /// Input format [default: detected from the content]
+    #[arg(long, value_name = "FORMAT", help_heading = "Input options")]
     format: Option<Format>,
 
     #[command(flatten)]
     rows: RowArgs,
 
-    /// Store text that is a JSON document as JSON
-    #[arg(long = "json")]
+    /// Store strings that contain valid JSON as JSON values
+    #[arg(long = "json", help_heading = "Input options")]
     finds_documents: bool,
 
-    /// Take the strings of a Redis, with their times to live, instead of a file; for rediss://, certificates in --ca-file are trusted too
-    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "with_metadata"])]
+    /// Import strings and their TTLs from this Redis server instead of a file
+    ///
+    /// For `rediss://` URLs, the certificates in `--ca-file` are also trusted.
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "with_metadata"], help_heading = "Input options")]
     from_redis: Option<String>,
 
-    /// Restore version, revision and times as `export --with-metadata` wrote them, into an empty store
-    #[arg(long)]
+    /// Restore the metadata from `export --with-metadata` into an empty store
+    #[arg(long, help_heading = "Input options")]
     with_metadata: bool,
 
-    /// Go on where an import of this input broke off, from its state file
+    /// Resume an interrupted import from its state file
     #[arg(long)]
     resume: bool,
 
-    /// Keep the state in this file [default: the input's name with .import-state; none for stdin]
+    /// State file for `--resume` [default: the input's name plus `.import-state`, or none for stdin]
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
 
-    /// Check every line, and store nothing
+    /// Validate the input without storing anything
     #[arg(long, conflicts_with_all = ["resume", "state"])]
     dry_run: bool,
 
-    /// Pass over what can't be stored, and exit with 0
+    /// Skip invalid entries and exit with 0
     #[arg(long)]
     skip_invalid: bool,
 
-    /// How progress is shown on stderr
-    #[arg(long, value_name = "FORM", default_value = "auto")]
+    /// How to report progress on stderr
+    #[arg(long, value_name = "FORMAT", default_value = "auto")]
     progress: Shown,
 
     #[command(flatten)]
@@ -86,18 +87,18 @@ pub(super) struct Import {
     server: Server,
 }
 
-/// How a file of entries is written.
+/// The format of an import file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// Lines of JSON, as `kvstore export` writes them, or an array of such items
+    /// One JSON object per line, as written by `kvstore export`, or an array of such objects
     Ndjson,
-    /// The JSON of `etcdctl get --prefix "" -w json`
+    /// The output of `etcdctl get --prefix "" -w json`
     Etcd,
-    /// The JSON of `consul kv export`
+    /// The output of `consul kv export`
     Consul,
-    /// One JSON object of keys and their values
+    /// One JSON object that maps keys to values
     Map,
-    /// A table with a header
+    /// CSV with a header row
     Csv,
 }
 

@@ -23,43 +23,43 @@ const TABLE_VALUE_CHARS_MIN: u16 = 20;
 /// The columns that are shown whole.
 const WHOLE_COLUMNS: &[&str] = &["VERSION", "REVISION", "UPDATED"];
 
-/// List keys and values in the order of their keys
+/// List entries in key order
 #[derive(Debug, Args)]
 pub(super) struct List {
-    /// Only keys that begin with this
+    /// List only keys with this prefix
     #[arg(value_name = "PREFIX")]
     below: Option<String>,
 
-    /// The same
-    #[arg(long, short, value_name = "TEXT", conflicts_with = "below")]
+    /// List only keys with this prefix (an alternative to the PREFIX argument)
+    #[arg(long, short, value_name = "PREFIX", conflicts_with = "below", help_heading = "Key range options")]
     prefix: Option<String>,
 
-    /// Only keys that contain this
-    #[arg(long, value_name = "TEXT")]
+    /// List only keys that contain this string
+    #[arg(long, value_name = "TEXT", help_heading = "Key range options")]
     contains: Option<String>,
 
-    /// Only this key and those after it
-    #[arg(long, value_name = "KEY", value_parser = parse_key)]
+    /// First key of the range (inclusive)
+    #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = "Key range options")]
     start: Option<Key>,
 
-    /// Only this key and those before it
-    #[arg(long, value_name = "KEY", value_parser = parse_key)]
+    /// Last key of the range (inclusive)
+    #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = "Key range options")]
     end: Option<Key>,
 
-    /// At most this many entries [default: 100 in a table, all otherwise]
+    /// Maximum number of entries [default: 100 in a table, otherwise unlimited]
     #[arg(long, short = 'n', value_name = "N", value_parser = parse_limit)]
     limit: Option<usize>,
 
-    /// From the last key to the first
+    /// List in descending key order
     #[arg(long, short)]
     reverse: bool,
 
-    /// Without values
+    /// Print keys without their values
     #[arg(long, short)]
     keys_only: bool,
 
-    /// The form [default: table on a terminal, plain otherwise]
-    #[arg(long, short, value_name = "FORM")]
+    /// Output format [default: table on a terminal, otherwise plain]
+    #[arg(long, short, value_name = "FORMAT")]
     output: Option<Form>,
 
     #[command(flatten)]

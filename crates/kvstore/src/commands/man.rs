@@ -20,12 +20,12 @@ const EXIT_CODES: &str = "Exit codes: ";
 /// What begins an example in a help.
 const EXAMPLE: &str = "For example: ";
 
-/// Write the manual pages into a directory
+/// Write the man pages to a directory
 ///
 /// For example: kvstore man /usr/local/share/man/man1
 #[derive(Debug, Args)]
 pub(super) struct Man {
-    /// The directory; it is made if it is not there
+    /// Output directory, which is created if necessary
     dir: PathBuf,
 }
 
@@ -73,7 +73,7 @@ fn environment(command: &Command, roff: &mut Roff) {
         roff.control("TP", []);
         roff.text([bold(name.to_string_lossy())]);
         let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
-        let flag = argument.get_long().map(|flag| format!("; --{flag} goes before it")).unwrap_or_default();
+        let flag = argument.get_long().map(|flag| format!("; --{flag} takes precedence")).unwrap_or_default();
         roff.text([roman(format!("{help}{flag}"))]);
     }
 }

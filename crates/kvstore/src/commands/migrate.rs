@@ -10,15 +10,17 @@ use crate::{
     terminal::output,
 };
 
-/// Make, or bring up to date, the tables of `serve --storage postgres`
+/// Create or upgrade the PostgreSQL schema
 ///
-/// Takes what `kvstore serve` takes. It can run while servers run, and several times at once.
+/// Use the same settings as for `kvstore serve`. It is safe to migrate while servers or other migrations are running.
 #[derive(Debug, Args)]
 pub(super) struct Migrate {
     #[command(flatten)]
     given: Given,
 
-    /// Shard the table of entries by its key over the workers of a Citus; the database is the coordinator's
+    /// Shard the entries table by key across Citus workers
+    ///
+    /// The database settings must point to the Citus coordinator.
     #[arg(long)]
     distribute: bool,
 }

@@ -35,7 +35,7 @@ use crate::{
     settings::{self, Given},
 };
 
-/// A persistent key-value store behind a REST API
+/// A persistent key-value store with a REST API and support for the Redis protocol
 #[derive(Debug, Parser)]
 #[command(name = "kvstore", version, max_term_width = 120, after_help = exit::HELP)]
 pub(crate) struct Cli {
@@ -52,7 +52,7 @@ enum Verb {
     Put(put::Put),
     #[command(after_help = exit::KEY_HELP, visible_aliases = ["del", "rm"])]
     Delete(delete::Delete),
-    #[command(after_help = exit::READ_HELP, visible_alias = "ls")]
+    #[command(after_help = exit::REQUEST_HELP, visible_alias = "ls")]
     List(list::List),
     #[command(after_help = exit::WATCH_HELP)]
     Watch(watch::Watch),
@@ -69,7 +69,7 @@ enum Verb {
     Restore(restore::Restore),
     Check(check::Check),
     Archive(archive::Archive),
-    #[command(after_help = exit::CLIENT_HELP)]
+    #[command(after_help = exit::REQUEST_HELP)]
     Token(token::Token),
     #[command(after_help = exit::CLUSTER_HELP)]
     Cluster(cluster::Cluster),

@@ -22,30 +22,34 @@ use crate::{
     terminal::output::{self, OutputArgs},
 };
 
-/// Store a value
+/// Store a value under a key
 #[derive(Debug, Args)]
 pub(super) struct Put {
-    /// The key
+    /// Key to write
     #[arg(value_parser = parse_key)]
     key: Key,
 
-    /// The value; `-`, or no value and a pipe that is not empty, reads it from stdin
+    /// Value to store, or `-` for stdin
+    ///
+    /// If you omit the value, it is read from stdin, which must be a non-empty pipe.
     #[arg(conflicts_with = "file", allow_negative_numbers = true)]
     value: Option<String>,
 
-    /// Read the value from a file
+    /// Read the value from this file
     #[arg(long, short, value_name = "FILE")]
     file: Option<PathBuf>,
 
     #[command(flatten)]
     conditions: PutConditions,
 
-    /// Let it expire after this time: 90 (seconds), 5m, 12h, 30d; `keep` leaves the expiry as it is
-    #[arg(long, value_name = "TIME", value_parser = parse_expiry)]
+    /// TTL, such as 90 (seconds), 5m, 12h or 30d, or `keep` to preserve the current expiration
+    #[arg(long, value_name = "DURATION", value_parser = parse_expiry)]
     ttl: Option<Expiry>,
 
-    /// What the value is, such as image/png; application/json stores a JSON document as such [default: of a picture, or another
-    /// --file that is no text, by its name]
+    /// Media type of the value, such as `image/png`
+    ///
+    /// Use `application/json` to store a JSON value. If `--file` names an image or another binary file, the default is derived from the
+    /// file name.
     #[arg(long, value_name = "TYPE", value_parser = parse_media_type)]
     content_type: Option<MediaType>,
 

@@ -35,45 +35,52 @@ use crate::{
     },
 };
 
-const HELP: &str = "Exit codes: 0 done; 2 wrong usage, a moment that the archive does not have, a stale data directory with --if-new, or the object storage refused; 3 a directory \
-can't be used: it holds something, is full, or is no backup or archive that this version reads; 4 the backup or the archive is damaged; 7 the \
-object storage can't be reached; 130 a signal cut it short.";
+const HELP: &str = "Exit codes: 0 success; 2 invalid usage, a point in time that is missing from the archive or is ambiguous, a stale \
+data directory with `--if-new`, or a request that the object storage rejected; 3 the data directory is unusable or not empty, the disk \
+is full, or the source is not a supported backup or archive; 4 the backup or archive is corrupt; 7 the object storage is unreachable; \
+130 interrupted by a signal.";
 
 /// `--if-new` waits this long for the archive when it checks an existing store. An outage must not prevent a server from starting.
 const STALENESS_CHECK_MAX: Duration = Duration::from_secs(15);
 
-/// Make a data directory from a backup or an archive
+/// Create a data directory from a backup or an archive
 ///
-/// Every file's checksum is compared on the way. The new store has an identity of its own. Nothing is started.
+/// The restore verifies the checksum of every file and assigns a new store identity. It does not start a server.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct Restore {
-    /// The directory that `kvstore backup` made, or the place of an archive: `s3://BUCKET/PATH`, or a directory
-    #[arg(value_name = "BACKUP")]
+    /// Backup directory or archive location (`s3://BUCKET/PATH` or a directory)
+    #[arg(value_name = "SOURCE")]
     from: PathBuf,
 
-    /// The data directory to make; it must not exist yet, be empty, or hold a store that was never written to
+    /// Data directory to create
+    ///
+    /// If the directory exists, it must be empty or contain a store that has never been written to.
     #[arg(long, env = "KVSTORE_DATA_DIR", value_name = "DIR")]
     data_dir: PathBuf,
 
-    /// Of an archive: the moment to restore, as a time (2026-12-21T12:00:00Z) or a revision [default: the newest]
+    /// Time (such as 2026-12-21T12:00:00Z) or revision to restore from an archive [default: the latest]
     #[arg(long, value_name = "TIME|REVISION")]
     at: Option<Moment>,
 
-    /// Of an archive that has several: the history to follow, as `kvstore archive status` shows it [default: the newest]
+    /// Archive history to restore, as shown by `kvstore archive status` [default: the latest]
     #[arg(long, value_name = "ID")]
     history: Option<HistoryId>,
 
-    /// Do nothing if the data directory already contains a store or the archive is empty, but fail if the archive continues after the store's last write
+    /// Do nothing if the data directory already contains a store or the archive is empty
+    ///
+    /// The command fails if the archive has newer writes than the existing store.
     #[arg(long)]
     if_new: bool,
 
-    /// Keep the API tokens, so that applications need no new secrets. Tokens that were revoked after the restored point become valid again
+    /// Restore the API tokens too, including any that were revoked after the restored point
+    ///
+    /// This lets applications keep using their existing tokens.
     #[arg(long)]
     keep_tokens: bool,
 
-    /// How progress is shown on stderr
-    #[arg(long, value_name = "FORM", default_value = "auto")]
+    /// How to report progress on stderr
+    #[arg(long, value_name = "FORMAT", default_value = "auto")]
     progress: Shown,
 
     #[command(flatten)]

@@ -8,7 +8,7 @@ use crate::{
     settings::{self, Given},
 };
 
-/// Serve the REST API
+/// Run the server
 #[derive(Debug, Args)]
 #[command(after_help = SERVE_HELP)]
 pub(super) struct Serve {

@@ -11,9 +11,9 @@ use crate::{
     exit::Exit,
 };
 
-/// Make, list and revoke tokens
+/// Create, list and revoke API tokens
 ///
-/// They stand beside KVSTORE_TOKEN, which has all rights, and which the server needs before there can be others.
+/// The server needs a root token (`KVSTORE_TOKEN`), which has all permissions, before you can create other tokens.
 #[derive(Debug, Args)]
 pub(super) struct Token {
     #[command(subcommand)]
@@ -22,38 +22,49 @@ pub(super) struct Token {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Make a token, and write it to stdout: it is shown this once
+    /// Create a token and print it
+    ///
+    /// The token cannot be displayed again.
     Create(Create),
-    /// List the tokens: name, rights, prefixes, end, requests a second, then rights and prefixes of each further grant
+    /// List the tokens
+    ///
+    /// Each line shows a token's name, permissions, prefixes, expiration and rate limit, followed by the permissions and prefixes of any
+    /// additional grants.
     List(Server),
-    /// Show the token in use, as a line of the list; it needs no right
+    /// Show the token that this command authenticates with
+    ///
+    /// The output has the same format as `kvstore token list`. No permission is required.
     Show(Server),
-    /// Revoke a token: all nodes refuse it within five seconds
+    /// Revoke a token
+    ///
+    /// All nodes reject the token within five seconds.
     Revoke(Revoke),
 }
 
 #[derive(Debug, Args)]
 struct Create {
-    /// 1 to 64 letters, digits, hyphens and underscores
+    /// Token name: 1 to 64 letters, digits, hyphens or underscores
     name: String,
 
-    /// What its bearer may do, with commas between
-    #[arg(long, value_name = "RIGHTS", value_delimiter = ',', required_unless_present = "grant")]
+    /// Comma-separated permissions to grant
+    #[arg(long, value_name = "PERMISSIONS", value_delimiter = ',', required_unless_present = "grant")]
     rights: Vec<Right>,
 
-    /// Allow only keys that begin so; can be given several times
-    #[arg(long, value_name = "TEXT", requires = "rights")]
+    /// Restrict the token to keys with this prefix (repeatable)
+    #[arg(long, value_name = "PREFIX", requires = "rights")]
     prefix: Vec<String>,
 
-    /// Rights over one prefix, or without it over all keys; can be given several times: --grant read=team/ --grant write=team/ada/
-    #[arg(long, value_name = "RIGHTS[=PREFIX]", value_parser = parse_grant)]
+    /// Grant permissions on one prefix, or on all keys if you omit the prefix (repeatable)
+    ///
+    /// For example, `--grant read=team/ --grant write=team/ada/` lets the token read all of a team's keys but write only Ada's.
+    #[arg(long, value_name = "PERMISSIONS[=PREFIX]", value_parser = parse_grant)]
     grant: Vec<Grant>,
 
-    /// Seconds after which it ends [default: never]
+    /// Lifetime of the token [default: unlimited]
     #[arg(long, value_name = "SECONDS")]
     ttl: Option<u64>,
 
-    /// Requests a second that each node allows [default: no limit]
+    /// Maximum requests per second on each node [default: unlimited]
     #[arg(long, value_name = "N")]
     rate: Option<u32>,
 
@@ -63,11 +74,11 @@ struct Create {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Right {
-    /// Read entries and follow their changes
+    /// Read entries and watch their changes
     Read,
-    /// Change entries
+    /// Write and delete entries
     Write,
-    /// Change tokens and the cluster's nodes
+    /// Manage tokens, cluster membership and archive snapshots
     Admin,
     /// Read the metrics
     Metrics,
@@ -81,7 +92,7 @@ impl Right {
 
 #[derive(Debug, Args)]
 struct Revoke {
-    /// The token's name
+    /// Name of the token to revoke
     name: String,
     #[command(flatten)]
     server: Server,

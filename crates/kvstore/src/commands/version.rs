@@ -10,7 +10,7 @@ use crate::{exit::Exit, terminal::output::OutputArgs};
 /// The commit, where whoever built this said it: nothing asks git, so that a build does not depend on where it is made.
 const COMMIT: Option<&str> = option_env!("KVSTORE_COMMIT");
 
-/// Tell the version, and the formats that it reads and writes
+/// Print the version and the supported data formats
 #[derive(Debug, Args)]
 pub(super) struct Version {
     #[command(flatten)]

@@ -14,25 +14,25 @@ use crate::{
     terminal::output,
 };
 
-/// Print every change as it is made, until it is stopped
+/// Print changes as they happen
 ///
-/// It begins now, or with --initial with the entries that are there. What must miss nothing while it does not run reads the API's change feed
-/// with a cursor of its own.
+/// The command runs until you stop it, and it does not remember its position between runs. To resume without missing changes, read the
+/// API's change feed with a cursor.
 #[derive(Debug, Args)]
 pub(super) struct Watch {
-    /// Only keys that begin with this
+    /// Watch only keys with this prefix
     prefix: Option<String>,
 
-    /// Print the entries that are there first, each as a put
+    /// Print the existing entries first, each as a put
     #[arg(long, short)]
     initial: bool,
 
-    /// Without values
+    /// Print keys without their values
     #[arg(long, short)]
     keys_only: bool,
 
-    /// The form of a line
-    #[arg(long, short, value_name = "FORM", default_value = "plain")]
+    /// Output format
+    #[arg(long, short, value_name = "FORMAT", default_value = "plain")]
     output: WatchForm,
 
     #[command(flatten)]
@@ -41,9 +41,9 @@ pub(super) struct Watch {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum WatchForm {
-    /// What happened, the key and the value, with tabs between them
+    /// One line per change, with the operation, key and value separated by tabs
     Plain,
-    /// One JSON document
+    /// One JSON object per change
     Json,
 }
 

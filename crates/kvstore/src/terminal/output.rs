@@ -18,28 +18,28 @@ const TABLE_COLUMNS_MIN: u16 = 80;
 /// How often it is looked whether stdout is read still.
 const CLOSED_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The form of a list.
+/// The output format of `list`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Form {
-    /// Columns, with long keys and values shortened to fit
+    /// A table in which long keys and values are truncated
     Table,
-    /// A line per entry: key, tab, value, with control characters escaped
+    /// One line per entry, with the key and value separated by a tab and control characters escaped
     Plain,
-    /// A line of JSON per entry, which `import` takes
+    /// One JSON object per entry, in the format that `import` reads
     Json,
 }
 
-/// `--output text|json`, for commands with a single result.
+/// The `--output text|json` option of commands that print a single result.
 #[derive(Debug, Args)]
 pub(crate) struct OutputArgs {
-    /// The form of the answer [default: text]
-    #[arg(long, short, value_name = "FORM")]
+    /// Output format [default: text]
+    #[arg(long, short, value_name = "FORMAT")]
     output: Option<AnswerForm>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum AnswerForm {
-    /// A sentence
+    /// Human-readable text
     Text,
     /// A JSON document
     Json,

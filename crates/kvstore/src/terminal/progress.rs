@@ -17,14 +17,14 @@ const LINE_EVERY: Duration = Duration::from_secs(1);
 /// Between two frames for a person.
 const FRAME_EVERY: Duration = Duration::from_millis(100);
 
-/// How progress is shown.
+/// How a command reports its progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Shown {
-    /// A bar on a terminal, nothing otherwise
+    /// Show a progress bar if stderr is a terminal
     Auto,
-    /// A line of JSON per second on stderr
+    /// Write one line of JSON per second to stderr
     Json,
-    /// Nothing
+    /// Do not report progress
     None,
 }
 

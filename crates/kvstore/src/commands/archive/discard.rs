@@ -23,11 +23,11 @@ use crate::{
 /// A running server stops reporting the history within a minute.
 #[derive(Debug, Args)]
 pub(super) struct Discard {
-    /// The archive location: `s3://BUCKET/PATH` or a directory
+    /// Archive location: `s3://BUCKET/PATH` or a directory
     #[arg(env = "KVSTORE_ARCHIVE")]
     location: Place,
 
-    /// The history to delete, as shown by `kvstore archive status` or in the server's health response
+    /// History to delete, as shown by `kvstore archive status` or the health response
     #[arg(long, value_name = "ID")]
     history: HistoryId,
 

@@ -23,8 +23,8 @@ const BLOCKING_PROBLEMS: [&str; 2] = ["snapshot", "upload"];
 
 /// Take a snapshot now and wait until it is in the archive
 ///
-/// The snapshot contains every write that was acknowledged before this command started. If uploads keep failing for --timeout seconds, the
-/// command fails, but the server continues to retry. In a cluster, set --url to the leader.
+/// The snapshot contains every write acknowledged before the command started. If uploads keep failing for `--timeout` seconds, the command
+/// fails, but the server continues to retry. In a cluster, set `--url` to the leader.
 #[derive(Debug, Args)]
 pub(super) struct Snapshot {
     #[command(flatten)]

@@ -15,12 +15,12 @@ use crate::{
     terminal::output::{self, OutputArgs, counted},
 };
 
-/// List the histories of an archive and the time ranges that you can restore
+/// List the histories (timelines) of an archive and their restorable time ranges
 ///
-/// This command reads only listings and manifests, and it does not need a running server. To detect corrupt objects, use `kvstore check`.
+/// This command reads only listings and manifests, and does not need a running server. To detect corrupt objects, use `kvstore check`.
 #[derive(Debug, Args)]
 pub(super) struct Status {
-    /// The archive location: `s3://BUCKET/PATH` or a directory
+    /// Archive location: `s3://BUCKET/PATH` or a directory
     #[arg(env = "KVSTORE_ARCHIVE")]
     location: Place,
 

@@ -15,15 +15,15 @@ const SCATTERED_ITEMS: u64 = 10_000_000_000;
 /// Terms of the zeta function that are added one by one; the rest follows from an integral.
 const EXACT_TERMS: u64 = 10_000;
 
-/// Which records are touched more than others.
+/// How the benchmark chooses which record to access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Distribution {
-    /// A few records are touched most often; they lie anywhere
+    /// A few popular records, scattered across the key range, get most accesses
     Zipfian,
-    /// All alike
+    /// Every record is equally likely to be accessed
     Uniform,
-    /// The last ones inserted are touched most often
+    /// The most recently inserted records get most accesses
     Latest,
 }
 

@@ -48,64 +48,71 @@ use crate::{
 /// Characters of a prefix: the rest of a key is the run's own.
 const PREFIX_CHARS_MAX: usize = 200;
 
-/// Measure a server with YCSB's workloads
+/// Benchmark a server with the YCSB workloads
 ///
-/// Records are loaded under the prefix, the workload runs on them, and they are deleted at the end, also after Ctrl-C. Other keys are
-/// never touched. The load is real: do not run it on a server whose users must not feel it.
+/// The benchmark loads records under a prefix, runs the workload, and deletes the records, even after Ctrl-C. It does not touch other keys,
+/// but its load slows down other clients.
 #[derive(Debug, Args)]
-#[command(after_help = "Exit codes: 0 done; 2 wrong usage, no operation succeeded, or the server can't be reached; \
-130 a signal cut it short.")]
+#[command(after_help = "Exit codes: 0 success; 2 invalid usage, or no operation succeeded; 7 the server is unreachable; 130 \
+interrupted by a signal.")]
 pub(super) struct Bench {
-    /// What is done how often
-    #[arg(long, short, value_name = "LETTER", default_value = "a", ignore_case = true)]
+    /// YCSB workload to run
+    #[arg(long, short, value_name = "LETTER", default_value = "a", ignore_case = true, help_heading = "Workload options")]
     workload: Workload,
 
-    /// How many records there are
+    /// Number of records
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000_000))]
+    #[arg(help_heading = "Records options")]
     records: u64,
 
-    /// End after this many operations
+    /// Stop after this many operations
     #[arg(long, value_name = "N", conflicts_with = "seconds", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(help_heading = "Workload options")]
     operations: Option<u64>,
 
-    /// End after this many seconds
+    /// Stop after this many seconds
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
+    #[arg(help_heading = "Workload options")]
     seconds: u64,
 
-    /// Connections, each with one request at a time
+    /// Number of connections, each with one request in flight
     #[arg(long, short, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    #[arg(help_heading = "Workload options")]
     connections: u16,
 
-    /// Bytes of a value
+    /// Size of each value in bytes
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=VALUE_BYTES_MAX_DEFAULT as i64))]
+    #[arg(help_heading = "Records options")]
     value_bytes: u32,
 
-    /// Which records are touched most often
-    #[arg(long, value_name = "NAME", default_value = "zipfian")]
+    /// Distribution of accesses across the records
+    #[arg(long, value_name = "NAME", default_value = "zipfian", help_heading = "Workload options")]
     distribution: Distribution,
 
-    /// Operations per second that are due whatever the server does; without it, each connection asks again once it is answered
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    /// Fixed rate in operations per second (open loop)
+    ///
+    /// Without this option, each connection sends its next request as soon as it receives a response.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Workload options")]
     rate: Option<u32>,
 
-    /// What all keys begin with
-    #[arg(long, value_name = "TEXT", default_value = "bench/", value_parser = parse_prefix)]
+    /// Key prefix for the records
+    #[arg(long, value_name = "PREFIX", default_value = "bench/", value_parser = parse_prefix, help_heading = "Records options")]
     prefix: String,
 
-    /// Use the records that an earlier run left with --keep; nothing is deleted then
-    #[arg(long, conflicts_with = "replace")]
+    /// Reuse the records from an earlier run with `--keep`, and do not delete them
+    #[arg(long, conflicts_with = "replace", help_heading = "Records options")]
     no_load: bool,
 
-    /// Load over the records that an earlier run left
-    #[arg(long)]
+    /// Overwrite the records from an earlier run
+    #[arg(long, help_heading = "Records options")]
     replace: bool,
 
-    /// Leave the records there at the end
-    #[arg(long)]
+    /// Keep the records after the run
+    #[arg(long, help_heading = "Records options")]
     keep: bool,
 
-    /// The same seed draws the same operations
-    #[arg(long, value_name = "N", default_value_t = 1)]
+    /// Random seed that determines the sequence of operations
+    #[arg(long, value_name = "N", default_value_t = 1, help_heading = "Workload options")]
     seed: u64,
 
     #[command(flatten)]

@@ -5,19 +5,19 @@ use clap::ValueEnum;
 use rand::Rng;
 use serde::Serialize;
 
-/// What is done how often.
+/// The mix of operations in a benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Workload {
-    /// 50 % reads, 50 % updates
+    /// 50% reads and 50% updates
     A,
-    /// 95 % reads, 5 % updates
+    /// 95% reads and 5% updates
     B,
     /// Reads only
     C,
-    /// 95 % scans of 1 to 100 entries, 5 % inserts
+    /// 95% scans of 1 to 100 entries and 5% inserts
     E,
-    /// 50 % reads, 50 % read-modify-writes under If-Match, done again when another write came between
+    /// 50% reads and 50% read-modify-writes, which use If-Match and retry after a conflict
     F,
 }
 

@@ -7,16 +7,18 @@ use crate::client_args::transfer::DialectArgs;
 
 #[derive(Debug, Clone, Args)]
 pub(super) struct RowArgs {
-    /// Make a document of each row, with this column as its key. Of rows in JSON: a member, or a pointer such as /Item/pk/S
-    #[arg(long, value_name = "COLUMN", conflicts_with_all = ["from_redis", "with_metadata"])]
+    /// Store each row as a JSON object, using this column as the key
+    ///
+    /// For JSON rows, specify a field name or a JSON pointer such as `/Item/pk/S`.
+    #[arg(long, value_name = "COLUMN", conflicts_with_all = ["from_redis", "with_metadata"], help_heading = "Input options")]
     pub(super) key: Option<String>,
 
-    /// Put this before the key of each row
-    #[arg(long, short, value_name = "TEXT", conflicts_with = "from_redis")]
+    /// Prefix to add to the key of each row
+    #[arg(long, short, value_name = "PREFIX", conflicts_with = "from_redis", help_heading = "Input options")]
     pub(super) prefix: Option<String>,
 
-    /// The columns that hold numbers, with commas between them; other cells stay text
-    #[arg(long, value_name = "COLUMNS", value_delimiter = ',', requires = "key")]
+    /// Comma-separated columns to store as numbers instead of strings
+    #[arg(long, value_name = "COLUMNS", value_delimiter = ',', requires = "key", help_heading = "CSV options")]
     pub(super) numbers: Vec<String>,
 
     #[command(flatten)]

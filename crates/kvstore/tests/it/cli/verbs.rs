@@ -135,9 +135,9 @@ fn a_manual_page_names_variables_exit_codes_and_examples() {
     let get = page("kvstore-get.1");
     for part in [
         ".SH ENVIRONMENT",
-        "\\fBKVSTORE_URL\\fR\nThe server\\*(Aqs URL; for https://, HTTPS_PROXY and NO_PROXY count; \\-\\-url goes before it",
+        "\\fBKVSTORE_URL\\fR\nURL of the server; \\-\\-url takes precedence",
         "\\fBKVSTORE_TOKEN\\fR",
-        "\\fB1\\fR\nthere is no such key",
+        "\\fB1\\fR\nthe key was not found",
         ".TH kvstore-get 1 ",
     ] {
         assert!(get.contains(part), "{part} is not in {get}");
@@ -145,7 +145,7 @@ fn a_manual_page_names_variables_exit_codes_and_examples() {
     assert!(!get.contains("\\-\\-json"), "{get}");
     let serve = page("kvstore-serve.1");
     assert!(serve.contains("\\fBKVSTORE_LISTEN\\fR") && serve.contains(".SH NOTES\nSettings: "), "{serve}");
-    assert!(serve.contains("\\fB6\\fR\nthe address can\\*(Aqt be listened on"), "{serve}");
+    assert!(serve.contains("\\fB6\\fR\nthe listen address is unavailable"), "{serve}");
     assert!(page("kvstore-man.1").contains(".SH EXAMPLES\n\\fBkvstore man "), "{}", page("kvstore-man.1"));
 }
 

@@ -1,0 +1,291 @@
+//! Defines the server settings. `kvstore config` prints them in the order of the fields, while `--help` groups them by heading.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use clap::Args;
+use kvstore_postgres::Pooling;
+use kvstore_types::limits;
+use serde::{Deserialize, Serialize};
+
+use super::{Migrate, Storage, parse_listen, parse_mib};
+use crate::span::parse_seconds;
+
+const GENERAL: &str = "General settings";
+const NETWORK: &str = "Network";
+const CACHE: &str = "Redis cache";
+const POSTGRES: &str = "PostgreSQL";
+const TLS: &str = "TLS";
+const CLUSTER: &str = "Cluster";
+const LIMITS: &str = "Limits and retention";
+const BACKUP: &str = "Backups and archiving";
+const ACCESS: &str = "Access control";
+
+/// The server settings. Each field defines a flag, an environment variable, a name in the settings file, a default and a help text.
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Settings {
+    /// TOML file with settings
+    ///
+    /// The file uses the flag names with underscores, such as `data_dir`.
+    #[arg(long, env = "KVSTORE_CONFIG", value_name = "FILE", help_heading = GENERAL)]
+    #[serde(skip)]
+    pub(super) config: Option<PathBuf>,
+
+    /// Address for the REST API
+    ///
+    /// `:8000` means 127.0.0.1:8000, and port 0 selects a free port. A non-loopback address requires a token or `--insecure-no-auth`.
+    #[arg(long, env = "KVSTORE_LISTEN", value_name = "IP:PORT", default_value = "127.0.0.1:8000", value_parser = parse_listen)]
+    #[arg(help_heading = NETWORK)]
+    pub(crate) listen: SocketAddr,
+
+    /// Override the port of `--listen`
+    #[arg(long, env = "KVSTORE_PORT", value_name = "PORT", help_heading = NETWORK)]
+    pub(super) port: Option<u16>,
+
+    /// Address for the Redis protocol, such as `:6379`
+    ///
+    /// It shares the TLS certificate, connection limit and token requirement of the REST API.
+    #[arg(long, env = "KVSTORE_REDIS_LISTEN", value_name = "IP:PORT", value_parser = parse_listen, help_heading = NETWORK)]
+    pub(crate) redis_listen: Option<SocketAddr>,
+
+    /// Data directory, which is created if necessary
+    #[arg(long, env = "KVSTORE_DATA_DIR", value_name = "DIR", default_value = "./kvstore-data", help_heading = GENERAL)]
+    pub(crate) data_dir: PathBuf,
+
+    /// Storage backend
+    #[arg(long, env = "KVSTORE_STORAGE", value_name = "NAME", default_value = "embedded", help_heading = GENERAL)]
+    pub(crate) storage: Storage,
+
+    /// Redis server to use as a cache in front of PostgreSQL
+    ///
+    /// The syntax is `redis://[user:password@]host:port[/database]`, or `rediss://` for TLS. Embedded storage ignores this setting.
+    #[arg(long, env = "REDIS_URL", hide_env_values = true, value_name = "URL", help_heading = CACHE)]
+    pub(super) redis_url: Option<String>,
+
+    /// PEM file with the CA certificates for `rediss://` [default: the system's CA certificates]
+    #[arg(long, env = "KVSTORE_REDIS_CA_FILE", value_name = "FILE", help_heading = CACHE)]
+    pub(super) redis_ca_file: Option<PathBuf>,
+
+    /// Obsolete cache mode, which is accepted for compatibility and ignored
+    #[arg(long, env = "KVSTORE_CACHE", value_name = "MODE", hide = true, help_heading = CACHE)]
+    pub(super) cache: Option<String>,
+
+    /// PostgreSQL connection URL
+    ///
+    /// The syntax is `postgres://user:password@host:port/database?sslmode=verify-full`. Use either this URL or the `--postgres-*` settings.
+    #[arg(long, env = "KVSTORE_DATABASE_URL", hide_env_values = true, value_name = "URL", help_heading = POSTGRES)]
+    pub(crate) database_url: Option<String>,
+
+    /// Maximum number of database connections from this node
+    #[arg(long, env = "KVSTORE_DATABASE_CONNECTIONS", value_name = "N", default_value_t = limits::DATABASE_CONNECTIONS_MAX_DEFAULT)]
+    #[arg(help_heading = POSTGRES)]
+    pub(crate) database_connections: usize,
+
+    /// Pooling mode: `session`, or `transaction` for a pooler such as PgBouncer in transaction mode
+    #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", default_value = Pooling::default().as_str())]
+    #[arg(help_heading = POSTGRES)]
+    pub(super) database_pooling: String,
+
+    /// Whether to migrate the schema at startup
+    ///
+    /// `run` creates missing tables. With `check`, the server does not start until you have run `kvstore migrate`.
+    #[arg(long, env = "KVSTORE_MIGRATE", value_name = "MODE", default_value = "run", help_heading = POSTGRES)]
+    pub(crate) migrate: Migrate,
+
+    /// PostgreSQL host [default: 127.0.0.1]
+    #[arg(long, env = "POSTGRES_HOST", value_name = "HOST", help_heading = POSTGRES)]
+    pub(crate) postgres_host: Option<String>,
+
+    /// PostgreSQL port [default: 5432]
+    #[arg(long, env = "POSTGRES_PORT", value_name = "PORT", help_heading = POSTGRES)]
+    pub(crate) postgres_port: Option<u16>,
+
+    /// PostgreSQL role [default: postgres]
+    #[arg(long, env = "POSTGRES_USER", value_name = "ROLE", help_heading = POSTGRES)]
+    pub(crate) postgres_user: Option<String>,
+
+    /// PostgreSQL password
+    ///
+    /// Prefer the environment variable, because other local users can see flags.
+    #[arg(long, env = "POSTGRES_PASSWORD", hide_env_values = true, value_name = "PASSWORD", help_heading = POSTGRES)]
+    pub(crate) postgres_password: Option<String>,
+
+    /// PostgreSQL database [default: the role name]
+    #[arg(long, env = "POSTGRES_DB", value_name = "NAME", help_heading = POSTGRES)]
+    pub(crate) postgres_db: Option<String>,
+
+    /// PostgreSQL TLS mode: disable, allow, prefer, require, verify-ca or verify-full [default: prefer]
+    ///
+    /// If `--postgres-sslrootcert` is set, the default is verify-full.
+    #[arg(long, env = "POSTGRES_SSLMODE", value_name = "MODE", help_heading = POSTGRES)]
+    pub(crate) postgres_sslmode: Option<String>,
+
+    /// PEM file with the CA certificates for PostgreSQL, or `system`
+    ///
+    /// `system` selects the system's CA certificates and requires verify-full. If this setting is unset, verify-ca and verify-full use the
+    /// system's CA certificates.
+    #[arg(long, env = "POSTGRES_SSLROOTCERT", value_name = "FILE", help_heading = POSTGRES)]
+    pub(crate) postgres_sslrootcert: Option<String>,
+
+    /// Enable HTTPS with this PEM certificate file
+    ///
+    /// The file contains the server certificate followed by any intermediate certificates. The server reloads it when it changes.
+    #[arg(long, env = "KVSTORE_TLS_CERT", value_name = "FILE", help_heading = TLS)]
+    pub(super) tls_cert: Option<PathBuf>,
+
+    /// PEM file with the private key for `--tls-cert`
+    #[arg(long, env = "KVSTORE_TLS_KEY", value_name = "FILE", help_heading = TLS)]
+    pub(super) tls_key: Option<PathBuf>,
+
+    /// Enable HTTPS for testing, with a self-signed certificate created in the data directory
+    #[arg(long, help_heading = TLS)]
+    pub(crate) tls_self_signed: bool,
+
+    /// PEM file with the certificates to trust when connecting to other nodes [default: the system's CA certificates]
+    #[arg(long, env = "KVSTORE_CA_FILE", value_name = "FILE", help_heading = TLS)]
+    pub(super) ca_file: Option<PathBuf>,
+
+    /// All three or five cluster nodes, including this one
+    ///
+    /// Use comma-separated URLs or `host:port` pairs, or a JSON array of `{"url": ...}` objects. With PostgreSQL, list the other nodes that
+    /// the health response should report on.
+    #[arg(long, env = "REPLICA_NODES", value_name = "NODES", help_heading = CLUSTER)]
+    pub(super) replica_nodes: Option<String>,
+
+    /// Shared secret that cluster nodes use to authenticate each other
+    ///
+    /// Nodes on a non-loopback address require a secret of at least 16 bytes.
+    #[arg(long, env = "KVSTORE_CLUSTER_SECRET", value_name = "SECRET", hide_env_values = true, help_heading = CLUSTER)]
+    pub(crate) cluster_secret: Option<String>,
+
+    /// Additional secret to accept from other nodes while you rotate the shared secret
+    #[arg(long, env = "KVSTORE_CLUSTER_SECRET_ALSO", value_name = "SECRET", hide_env_values = true, help_heading = CLUSTER)]
+    pub(crate) cluster_secret_also: Option<String>,
+
+    /// How long a node waits for its leader before starting an election, from 100 to 60000 ms
+    ///
+    /// Use the same value on all nodes: at least five times their round-trip time and twice the time of a disk sync.
+    #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT_MS", value_name = "MS", default_value_t = kvstore_cluster::ELECTION_TIMEOUT_MS_DEFAULT)]
+    #[arg(help_heading = CLUSTER)]
+    pub(crate) election_timeout_ms: u64,
+
+    /// Memory budget for caches, write buffers and requests, in MiB
+    ///
+    /// The minimum is 64. You can also specify a unit, as in 512M or 2G.
+    #[arg(long, env = "KVSTORE_MEMORY_MB", value_name = "MIB", default_value_t = limits::MEMORY_MB_DEFAULT, value_parser = parse_mib)]
+    #[arg(help_heading = LIMITS)]
+    pub(crate) memory_mb: u64,
+
+    /// Maximum size of a value
+    #[arg(long, env = "KVSTORE_MAX_VALUE_BYTES", value_name = "BYTES", default_value_t = limits::VALUE_BYTES_MAX_DEFAULT)]
+    #[arg(help_heading = LIMITS)]
+    pub(crate) max_value_bytes: usize,
+
+    /// Maximum size of a request body, which must be at least `--max-value-bytes`
+    #[arg(long, env = "KVSTORE_MAX_BODY_BYTES", value_name = "BYTES", default_value_t = limits::BODY_BYTES_MAX_DEFAULT)]
+    #[arg(help_heading = LIMITS)]
+    pub(crate) max_body_bytes: usize,
+
+    /// Maximum number of open connections
+    ///
+    /// The server also limits connections to 16 per MiB of `--memory-mb`.
+    #[arg(long, env = "KVSTORE_MAX_CONNECTIONS", value_name = "N", default_value_t = limits::CONNECTIONS_MAX_DEFAULT)]
+    #[arg(help_heading = LIMITS)]
+    pub(crate) max_connections: usize,
+
+    /// Free-space threshold in MiB, below which puts fail with status 507
+    ///
+    /// Reads and deletes continue to work.
+    #[arg(long, env = "KVSTORE_FREE_SPACE_FLOOR_MB", value_name = "MIB", default_value_t = limits::FREE_SPACE_FLOOR_BYTES_DEFAULT >> 20)]
+    #[arg(help_heading = LIMITS)]
+    pub(crate) free_space_floor_mb: u64,
+
+    /// Amount of log to retain for the change feed, in MiB
+    #[arg(long, env = "KVSTORE_CHANGES_KEPT_MB", value_name = "MIB", default_value_t = limits::CHANGES_KEPT_BYTES_DEFAULT >> 20)]
+    #[arg(help_heading = LIMITS)]
+    pub(crate) changes_kept_mb: u64,
+
+    /// How long to retain changes for the change feed, in hours
+    ///
+    /// Older changes are deleted as new ones are written. A restart resets their age.
+    #[arg(long, env = "KVSTORE_CHANGES_KEPT_HOURS", value_name = "HOURS", default_value_t = limits::CHANGES_KEPT_HOURS_DEFAULT)]
+    #[arg(help_heading = LIMITS)]
+    pub(crate) changes_kept_hours: u64,
+
+    /// Deliberate bug to enable, for testing the fault-injection tools
+    #[cfg(feature = "mutants")]
+    #[arg(long, env = "KVSTORE_MUTANT", hide = true, help_heading = GENERAL)]
+    pub(crate) mutant: Option<String>,
+
+    /// Existing directory for scheduled backups, preferably on another disk
+    ///
+    /// Scheduled backups require embedded storage.
+    #[arg(long, env = "KVSTORE_BACKUP_DIR", value_name = "DIR", help_heading = BACKUP)]
+    pub(super) backup_dir: Option<PathBuf>,
+
+    /// Interval between scheduled backups, in seconds or with the unit m, h, d or w [default: 1d]
+    #[arg(long, env = "KVSTORE_BACKUP_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
+    pub(super) backup_every: Option<u64>,
+
+    /// Number of scheduled backups to keep [default: 7]
+    #[arg(long, env = "KVSTORE_BACKUP_KEEP", value_name = "N", help_heading = BACKUP)]
+    pub(super) backup_keep: Option<usize>,
+
+    /// Archive continuously to `s3://BUCKET/PATH` or an existing directory
+    ///
+    /// Archiving requires embedded storage. Each store needs a separate location, and all nodes of one cluster must use the same location.
+    #[arg(long, env = "KVSTORE_ARCHIVE", value_name = "LOCATION", help_heading = BACKUP)]
+    pub(super) archive: Option<String>,
+
+    /// Maximum time that the archive may lag behind the store, up to 1d [default: 10s]
+    #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
+    pub(super) archive_every: Option<u64>,
+
+    /// How far back you can restore from the archive, at least 1h [default: the value recorded in the archive, or 7d]
+    #[arg(long, env = "KVSTORE_ARCHIVE_KEEP", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
+    pub(super) archive_keep: Option<u64>,
+
+    /// How long shutdown waits for in-flight requests, and then for the last archive upload, in milliseconds
+    #[arg(long, env = "KVSTORE_DRAIN_MS", value_name = "MS", default_value_t = limits::DRAIN_MS_MAX_DEFAULT, help_heading = GENERAL)]
+    pub(crate) drain_ms: u64,
+
+    /// Root token, which enables authentication and has all permissions
+    ///
+    /// Clients send it as a bearer token. Prefer the environment variable, because other local users can see flags.
+    #[arg(long, env = "KVSTORE_TOKEN", hide_env_values = true, value_name = "TOKEN", help_heading = ACCESS)]
+    pub(crate) token: Option<String>,
+
+    /// File that contains the root token and is reloaded when it changes
+    #[arg(long, env = "KVSTORE_TOKEN_FILE", value_name = "FILE", help_heading = ACCESS)]
+    pub(crate) token_file: Option<PathBuf>,
+
+    /// Allow listening on a non-loopback address without a token
+    ///
+    /// Anyone who can reach the port can then read and write all data.
+    #[arg(long, help_heading = ACCESS)]
+    pub(super) insecure_no_auth: bool,
+
+    /// Comma-separated names to accept in the Host header
+    ///
+    /// Loopback and the listen address are always accepted. A server without a token rejects other names with status 421.
+    #[arg(long, env = "KVSTORE_ALLOWED_HOSTS", value_name = "NAMES", value_delimiter = ',', help_heading = ACCESS)]
+    pub(crate) allowed_hosts: Vec<String>,
+
+    /// Comma-separated origins whose web pages may call the API (CORS)
+    ///
+    /// The scheme is optional, and `*.` matches one DNS label. A server without a token rejects writes from other origins with status 403.
+    #[arg(long, env = "KVSTORE_CORS_ORIGINS", value_name = "ORIGINS", value_delimiter = ',', help_heading = ACCESS)]
+    pub(crate) cors_origins: Vec<String>,
+
+    /// URL at which others reach this node, including the base path [default: `http://LISTEN/kv-store/v1`]
+    ///
+    /// The health response reports this URL. With TLS, the default uses `https://`.
+    #[arg(long, env = "KVSTORE_NODE_URL", value_name = "URL", help_heading = NETWORK)]
+    pub(crate) node_url: Option<String>,
+
+    /// Log level: error, warn, info, debug, trace or off
+    ///
+    /// You can also specify comma-separated `target=level` pairs. Unlisted targets then log at warn.
+    #[arg(long, env = "KVSTORE_LOG", value_name = "LEVEL", default_value = "info", help_heading = GENERAL)]
+    pub(crate) log: String,
+}
