@@ -6,7 +6,7 @@ RELEASE := cargo build --release --locked
 BIN := $(or $(CARGO_TARGET_DIR),target)/release
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test build tools package run test lint fmt docs bench bench-redis bench-large bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-spreadsheet models fuzz-api
+.PHONY: help deps deps-test build tools package run test lint fmt docs reference bench bench-redis bench-large bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -44,6 +44,9 @@ fmt: ## Format the code
 
 docs: deps ## Build the API documentation
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
+
+reference: deps ## Regenerate the pages in docs/reference from the source code
+	UPDATE_REFERENCE=1 cargo test --locked -p kvstore -p kvstore-api --lib --bins reference::
 
 bench: tools ## Measure the server against its peers on this machine
 	$(BIN)/kvstore-bench --svg $(BIN)/rates.svg

@@ -12,7 +12,7 @@ trap 'rm -rf "$work"' EXIT
 # The unit names the installed binary, which is not there; the one that was built stands in for it.
 sed "s|^ExecStart=/usr/bin/kvstore |ExecStart=$binary |" packaging/kvstore.service >"$work/kvstore.service"
 grep -q "^ExecStart=$binary serve$" "$work/kvstore.service"
-# What docs/reference.md says of exit codes: damaged data is not tried again in a loop, a failed write is.
+# As docs/reference/commands.md advises, the unit restarts after a failed write but not after corruption.
 grep -q '^Restart=on-failure$' packaging/kvstore.service
 grep -q '^RestartPreventExitStatus=2 4$' packaging/kvstore.service
 # A start that converts data is not ended.

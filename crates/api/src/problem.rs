@@ -325,5 +325,6 @@ fn from_store(error: StoreError) -> Problem {
     }
 }
 
+mod reference;
 #[cfg(test)]
 mod tests;

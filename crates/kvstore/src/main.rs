@@ -6,6 +6,7 @@ mod commands;
 mod error;
 mod exit;
 mod limits;
+mod reference;
 mod resources;
 mod serve;
 mod settings;

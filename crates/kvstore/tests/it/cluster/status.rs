@@ -29,7 +29,7 @@ fn status_health_and_metrics_say_what_is_wrong() {
     hand_lead_to(&second, &nodes.address(0));
     let shows = |lines: &[&str]| eventually(&format!("{lines:?}"), || lines.iter().all(|line| first.http_get("/metrics").contains(line)));
     shows(&["kvstore_cluster_is_leader 1", "kvstore_cluster_nodes_to_spare 1", "kvstore_cluster_voters 3"]);
-    let reference = include_str!("../../../../../docs/reference.md");
+    let reference = include_str!("../../../../../docs/reference/metrics.md");
     for line in first.http_get("/metrics").lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         assert!(reference.contains(&format!("`{}", line.split(' ').next().unwrap_or(line))), "the reference lacks {line}");
     }

@@ -321,6 +321,11 @@ fn remaining_pages_skip_only_known_examples() {
 }
 
 #[test]
+fn settings_reference_examples_work() {
+    holds("docs/reference/settings.md", true, 1, 0);
+}
+
+#[test]
 fn a_document_that_no_longer_holds_is_told() {
     let document = r#"
 ```sh

@@ -1,0 +1,174 @@
+//! Generates `commands.md` and `settings.md` from the clap definitions and the doc comments of the exit codes.
+
+use clap::{Arg, Args, Command, CommandFactory};
+
+use super::{assert_page, code_list, parse_sources, string_literal, table};
+use crate::{client_args::server::Server, commands::Cli, exit::Exit, settings::Settings};
+
+const COMMANDS_INTRODUCTION: &str = "# Commands\n\n\
+    This page summarizes each option. Run `kvstore COMMAND --help` for details.\n\n\
+    With `-o json`, a command reports an error as one line of JSON on stderr, with the fields `kind`, `detail` and `exit`. If the \
+    server responded, `status`, `title` and `request_id` describe its response. Usage errors are always plain text. On stdout, `import`, \
+    `backup`, `restore` and `check` finish with a JSON summary.\n\n";
+
+const RETRIES: &str = "Commands retry a request after a lost connection or status 429, 502, 503 or 504, but only if it is a read, has an \
+    idempotency key, or was certainly not applied. The delay doubles from 0.1 to 2 seconds, has jitter, and is added to any \
+    `Retry-After`. Commands do not retry after a certificate error, or if the server has never responded. `import` and `export` retry \
+    until `--retry-for` passes without a success, and `watch` retries indefinitely without repeating changes. `health` and the \
+    requests that `bench` measures are never retried.\n\n";
+
+const SETTINGS_INTRODUCTION: &str = "# Settings\n\n\
+    Flags override environment variables, which override the settings file (`--config`), which overrides the defaults. To see the \
+    value and source of each setting, run `kvstore config`:\n\n\
+    ```sh\nkvstore config --memory-mb 1024 | grep ^memory_mb\n```\n\
+    ```text\nmemory_mb\t1024\tflag --memory-mb\n```\n\n\
+    - The settings file is TOML. It accepts the same values as the flags, as well as TOML numbers and arrays. Names may contain \
+    dashes instead of underscores.\n\
+    - An empty variable counts as unset. However, an empty `KVSTORE_TOKEN`, `KVSTORE_DATA_DIR`, `KVSTORE_STORAGE` or \
+    `KVSTORE_DATABASE_URL` is an error, because ignoring it could disable authentication or serve the wrong store.\n\
+    - The server warns about unknown variables that start with `KVSTORE_`.\n\
+    - `KVSTORE_PORT` and `POSTGRES_PORT` are ignored if they contain a Kubernetes Service address such as `tcp://10.96.0.12:8000`. \
+    Set `enableServiceLinks: false` in the pod specification to stop Kubernetes from setting them.\n\n";
+
+#[test]
+fn commands_page_is_up_to_date() {
+    let mut page = format!("{COMMANDS_INTRODUCTION}## Exit codes\n\n{}", table(["Code", "Meaning"], exit_codes()));
+    page += "## Connection options\n\nAll commands that connect to a server accept these options.\n\n";
+    page += &options_table(arguments_of::<Server>().iter());
+    page += &format!("### Retries\n\n{RETRIES}");
+    for command in built(Cli::command()).get_subcommands() {
+        page += &command_section(command, "##");
+    }
+    assert_page("commands.md", &page);
+}
+
+#[test]
+fn settings_page_is_up_to_date() {
+    let settings = arguments_of::<Settings>();
+    let mut headings = Vec::new();
+    for heading in settings.iter().map(|setting| setting.get_help_heading().expect("every setting has a help heading")) {
+        if !headings.contains(&heading) {
+            headings.push(heading);
+        }
+    }
+    let mut page = SETTINGS_INTRODUCTION.to_owned();
+    for heading in headings {
+        let rows = settings.iter().filter(|setting| setting.get_help_heading() == Some(heading)).map(setting_row);
+        page += &format!("## {heading}\n\n{}", table(["Flag", "Variable", "Name in file", "Default", "Description"], rows));
+    }
+    assert_page("settings.md", &page);
+}
+
+fn built(command: Command) -> Command {
+    let mut command = command.disable_help_flag(true).disable_help_subcommand(true);
+    command.build();
+    command
+}
+
+fn visible_arguments(command: &Command) -> impl Iterator<Item = &Arg> {
+    command.get_arguments().filter(|argument| !argument.is_hide_set())
+}
+
+fn arguments_of<T: Args>() -> Vec<Arg> {
+    visible_arguments(&built(T::augment_args(Command::new("arguments")))).cloned().collect()
+}
+
+/// Renders a command and its subcommands. Shared options are replaced with a link.
+fn command_section(command: &Command, heading_level: &str) -> String {
+    let name = command.get_bin_name().unwrap();
+    let about = command.get_long_about().or(command.get_about()).expect("every command has a description").to_string();
+    let mut section = format!("{heading_level} {name}\n\n{}\n\n", as_sentences(&about));
+    let mut notes = Vec::new();
+    if command.get_visible_aliases().next().is_some() {
+        notes.push(format!("Aliases: {}.", code_list(command.get_visible_aliases())));
+    }
+    let mut options: Vec<_> = visible_arguments(command).collect();
+    for (shared, link) in
+        [(arguments_of::<Server>(), "[connection options](#connection-options)"), (arguments_of::<Settings>(), "[settings](settings.md)")]
+    {
+        if shared.iter().all(|argument| command.get_arguments().any(|own| own.get_id() == argument.get_id())) {
+            options.retain(|own| shared.iter().all(|argument| own.get_id() != argument.get_id()));
+            notes.push(format!("Accepts the {link}."));
+        }
+    }
+    let after_help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    if let Some(list) = after_help.lines().find_map(|line| line.strip_prefix("Exit codes: ")) {
+        let codes: Vec<_> = list.split("; ").filter_map(|item| item.split(' ').next()).collect();
+        notes.push(format!("[Exit codes](#exit-codes): {}.", codes.join(", ")));
+    }
+    if !notes.is_empty() {
+        section += &format!("{}\n\n", notes.join(" "));
+    }
+    section += &options_table(options.into_iter());
+    section.extend(command.get_subcommands().map(|subcommand| command_section(subcommand, "###")));
+    section
+}
+
+fn options_table<'a>(options: impl Iterator<Item = &'a Arg>) -> String {
+    let rows = options.map(|option| {
+        let short = option.get_short().map(|letter| format!("-{letter}, ")).unwrap_or_default();
+        let (mut description, default) = description_and_default(option, option.get_help());
+        if let Some(variable) = option.get_env() {
+            description += &format!(" Variable: `{}`.", variable.display());
+        }
+        [format!("`{short}{option}`"), default, description]
+    });
+    table(["Option", "Default", "Description"], rows)
+}
+
+fn setting_row(setting: &Arg) -> [String; 5] {
+    let (description, default) = description_and_default(setting, setting.get_long_help().or(setting.get_help()));
+    let flag = format!("`--{}`", setting.get_long().unwrap());
+    let variable = code_list(setting.get_env().map(|name| name.display()));
+    // A settings file cannot include another one.
+    let name_in_file = code_list(Some(setting.get_id()).filter(|id| *id != "config"));
+    [flag, variable, name_in_file, default, description]
+}
+
+/// Returns the help with the possible values appended, and the default. Defaults that clap does not apply are part of the help text.
+fn description_and_default(argument: &Arg, help: Option<&clap::builder::StyledStr>) -> (String, String) {
+    let mut help = help.expect("every argument has a help text").to_string();
+    let mut default = String::new();
+    let mut values = Vec::new();
+    if argument.get_action().takes_values() {
+        default = code_list(argument.get_default_values().iter().map(|value| value.display()));
+        values = argument.get_possible_values();
+    }
+    if let Some((before, rest)) = help.split_once(" [default: ") {
+        let (stated, after) = rest.split_once(']').unwrap();
+        default = stated.to_owned();
+        help = format!("{before}{after}");
+    }
+    let mut description = as_sentences(&help);
+    if !values.is_empty() {
+        description += &format!(" Values: {}.", code_list(values.iter().map(|value| value.get_name())));
+    }
+    (description, default)
+}
+
+/// Joins the paragraphs of a help text, adding the period that the summary omits and formatting example commands as code.
+fn as_sentences(help: &str) -> String {
+    let sentences = help.split("\n\n").map(|paragraph| match paragraph.strip_prefix("For example: ") {
+        Some(example) => format!("For example: `{example}`."),
+        None => format!("{}.", paragraph.trim_end_matches('.')),
+    });
+    sentences.collect::<Vec<_>>().join(" ")
+}
+
+/// Reads the number and doc comment of each exit code from the source of the enum.
+fn exit_codes() -> Vec<[String; 2]> {
+    let name = std::any::type_name::<Exit>().rsplit("::").next().unwrap();
+    let items = parse_sources(&[&format!("enum {name} ")]).into_iter().flat_map(|file| file.items);
+    let variants = items.filter_map(|item| match item {
+        syn::Item::Enum(item) if item.ident == name => Some(item.variants),
+        _ => None,
+    });
+    let rows = variants.flatten().filter_map(|variant| {
+        let (_, syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(code), .. })) = variant.discriminant? else { return None };
+        let lines = variant.attrs.iter().filter_map(|attribute| string_literal(&attribute.meta.require_name_value().ok()?.value));
+        Some([code.to_string(), lines.collect()])
+    });
+    let rows: Vec<_> = rows.collect();
+    assert!(!rows.is_empty(), "the enum {name} was not found");
+    rows
+}

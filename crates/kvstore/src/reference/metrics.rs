@@ -1,0 +1,138 @@
+//! Generates `metrics.md`. Types and descriptions come from the `describe_*!` calls, and labels come from the calls that record values.
+//! The generator parses the source because no single server registers the metrics of every deployment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use syn::{
+    Expr, Token,
+    parse::ParseStream,
+    visit::{self, Visit},
+};
+
+use super::{assert_page, code_list, parse_sources, string_literal, table};
+
+const INTRODUCTION: &str = "# Metrics\n\n\
+    The server exports these metrics at `/metrics` in the Prometheus text format. Metrics for a feature, such as clustering or \
+    archiving, appear only if the feature is in use.\n\n";
+
+const METRIC_TYPES: [&str; 3] = ["counter", "gauge", "histogram"];
+
+/// The sections of the page, with the name prefixes that belong in each. The longest matching prefix wins.
+const SECTIONS: &[(&str, &[&str])] = &[
+    ("Requests and connections", &["kvstore_"]),
+    (
+        "Storage",
+        &[
+            "kvstore_applied_",
+            "kvstore_changes_",
+            "kvstore_clock_",
+            "kvstore_committer_",
+            "kvstore_disk_",
+            "kvstore_entry_cache_",
+            "kvstore_idempotency_",
+            "kvstore_log_sync_",
+            "kvstore_reclaimed_",
+        ],
+    ),
+    ("Storage engine", &["kvstore_engine_"]),
+    ("Backups and archiving", &["kvstore_archive_", "kvstore_backup_"]),
+    ("Cluster", &["kvstore_cluster_"]),
+    ("Redis cache", &["kvstore_cache_"]),
+    ("Process", &["kvstore_build_", "kvstore_log_lines_", "process_"]),
+];
+
+#[derive(Default)]
+struct Metric {
+    type_and_description: Option<(&'static str, String)>,
+    labels: BTreeSet<String>,
+}
+
+/// Collects the calls of metric macros, and the constants that those calls may use as metric names.
+#[derive(Default)]
+struct Collector {
+    constants: BTreeMap<String, String>,
+    calls: Vec<Call>,
+}
+
+struct Call {
+    metric_type: &'static str,
+    is_description: bool,
+    arguments: Vec<Expr>,
+}
+
+impl Visit<'_> for Collector {
+    fn visit_item_const(&mut self, item: &syn::ItemConst) {
+        if let Some(value) = string_literal(&item.expr).filter(|value| value.starts_with("kvstore_")) {
+            assert!(self.constants.insert(item.ident.to_string(), value).is_none(), "two metric constants are named {}", item.ident);
+        }
+        visit::visit_item_const(self, item);
+    }
+
+    fn visit_macro(&mut self, call: &syn::Macro) {
+        let name = call.path.segments.last().unwrap().ident.to_string();
+        if let Some(metric_type) = METRIC_TYPES.into_iter().find(|known| *known == name.trim_start_matches("describe_")) {
+            let arguments = call.parse_body_with(parse_arguments).unwrap();
+            self.calls.push(Call { metric_type, is_description: name != metric_type, arguments });
+        }
+    }
+}
+
+/// Parses the arguments of a metric macro, keeping only the label of each `label => value` pair.
+fn parse_arguments(input: ParseStream<'_>) -> syn::Result<Vec<Expr>> {
+    let mut arguments = Vec::new();
+    while !input.is_empty() {
+        arguments.push(input.parse()?);
+        if input.parse::<Option<Token![=>]>>()?.is_some() {
+            input.parse::<Expr>()?;
+        }
+        input.parse::<Option<Token![,]>>()?;
+    }
+    Ok(arguments)
+}
+
+fn collect_metrics() -> BTreeMap<String, Metric> {
+    let mut collector = Collector::default();
+    for file in parse_sources(&["counter!", "gauge!", "histogram!", "\"kvstore_"]) {
+        collector.visit_file(&file);
+    }
+    let mut metrics = BTreeMap::<String, Metric>::new();
+    for call in collector.calls {
+        let name = match &call.arguments[0] {
+            Expr::Path(path) => collector.constants.get(&path.path.segments.last().unwrap().ident.to_string()).cloned(),
+            other => string_literal(other),
+        };
+        let Some(name) = name else {
+            // Names computed at run time are checked by the integration tests, which scrape a real server.
+            assert!(!call.is_description, "a description must name its metric with a literal or a constant");
+            continue;
+        };
+        let metric = metrics.entry(name).or_default();
+        let mut literals = call.arguments[1..].iter().filter_map(string_literal);
+        if call.is_description {
+            metric.type_and_description = literals.next().map(|description| (call.metric_type, description));
+        } else {
+            metric.labels.extend(literals);
+        }
+    }
+    metrics
+}
+
+fn section_of(name: &str) -> &'static str {
+    let prefixes = SECTIONS.iter().flat_map(|(title, prefixes)| prefixes.iter().map(move |prefix| (*title, *prefix)));
+    let longest = prefixes.filter(|(_, prefix)| name.starts_with(prefix)).max_by_key(|(_, prefix)| prefix.len());
+    longest.unwrap_or_else(|| panic!("{name} matches no section")).0
+}
+
+#[test]
+fn metrics_page_is_up_to_date() {
+    let metrics = collect_metrics();
+    let mut page = INTRODUCTION.to_owned();
+    for (title, _) in SECTIONS {
+        let rows = metrics.iter().filter(|(name, _)| section_of(name) == *title).map(|(name, metric)| {
+            let (metric_type, description) = metric.type_and_description.clone().unwrap_or_else(|| panic!("{name} has no description"));
+            [format!("`{name}`"), metric_type.to_owned(), code_list(&metric.labels), description]
+        });
+        page += &format!("## {title}\n\n{}", table(["Metric", "Type", "Labels", "Description"], rows));
+    }
+    assert_page("metrics.md", &page);
+}
