@@ -24,24 +24,41 @@ impl Hosts {
     pub(crate) fn new(options: &ApiOptions, needs_token: bool) -> Self {
         let listen = options.listen.ip();
         let own = if listen.is_ipv6() { format!("[{listen}]") } else { listen.to_string() };
-        let node = options.node_url.parse::<Uri>().ok().and_then(|url| url.authority().map(|authority| authority.host().to_owned()));
+        let node = options
+            .node_url
+            .parse::<Uri>()
+            .ok()
+            .and_then(|url| url.authority().map(|authority| authority.host().to_owned()));
         let mut patterns = HostPattern::parse_all("allowed_hosts", &options.allowed_hosts);
         patterns.extend([own].into_iter().chain(node).filter_map(|host| HostPattern::parse(&host)));
-        Self { patterns, any_address: listen.is_unspecified(), any_name: needs_token || has_wildcard(&options.allowed_hosts) }
+        Self {
+            patterns,
+            any_address: listen.is_unspecified(),
+            any_name: needs_token || has_wildcard(&options.allowed_hosts),
+        }
     }
 
     /// Checks `Host` and the target's authority.
     ///
     /// # Errors
     /// 400 where HTTP/1.1 has no or two hosts, 421 where it is foreign.
-    pub(crate) fn check(&self, version: Version, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
+    pub(crate) fn check(
+        &self,
+        version: Version,
+        uri: &Uri,
+        headers: &HeaderMap,
+    ) -> Result<(), Problem> {
         let mut hosts = headers.get_all(header::HOST).into_iter();
         let host = hosts.next();
         if hosts.next().is_some() {
             return Err(Problem::new(Kind::BadRequest, "The request has two Host headers.").close());
         }
         match host {
-            None if version >= Version::HTTP_11 => return Err(Problem::new(Kind::BadRequest, "The request has no Host header.").close()),
+            None if version >= Version::HTTP_11 => {
+                return Err(
+                    Problem::new(Kind::BadRequest, "The request has no Host header.").close()
+                );
+            }
             None => {}
             Some(host) => self.check_one(host.to_str().unwrap_or_default())?,
         }
@@ -59,12 +76,17 @@ impl Hosts {
     /// Whether a host is one of them.
     pub(crate) fn admits(&self, host: &str) -> bool {
         let is_number = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
-        let Some((name, port)) = split_port(host).filter(|(_, port)| port.is_none_or(is_number)) else { return false };
+        let Some((name, port)) = split_port(host).filter(|(_, port)| port.is_none_or(is_number))
+        else {
+            return false;
+        };
         if self.any_name {
             return true;
         }
         let address = address(name);
-        if name.eq_ignore_ascii_case("localhost") || address.is_some_and(|address| address.is_loopback() || self.any_address) {
+        if name.eq_ignore_ascii_case("localhost")
+            || address.is_some_and(|address| address.is_loopback() || self.any_address)
+        {
             return true;
         }
         self.patterns.iter().any(|pattern| pattern.matches_host(name, port))
@@ -74,7 +96,9 @@ impl Hosts {
 fn address(name: &str) -> Option<IpAddr> {
     match name.strip_prefix('[') {
         Some(rest) => rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
-        None if name.starts_with(|first: char| first.is_ascii_digit()) => name.parse::<Ipv4Addr>().ok().map(IpAddr::V4),
+        None if name.starts_with(|first: char| first.is_ascii_digit()) => {
+            name.parse::<Ipv4Addr>().ok().map(IpAddr::V4)
+        }
         None => None,
     }
 }
@@ -93,8 +117,16 @@ mod tests {
             },
             false,
         );
-        for host in ["localhost", "LOCALHOST:1", "127.0.0.1:8000", "127.9.9.9", "[::1]:80", "10.0.0.1", "KV.example:9", "other.example:81"]
-        {
+        for host in [
+            "localhost",
+            "LOCALHOST:1",
+            "127.0.0.1:8000",
+            "127.9.9.9",
+            "[::1]:80",
+            "10.0.0.1",
+            "KV.example:9",
+            "other.example:81",
+        ] {
             assert!(hosts.admits(host), "{host} is ours");
         }
         for host in [
@@ -111,7 +143,8 @@ mod tests {
             assert!(!hosts.admits(host), "{host} is foreign");
         }
         for (allowed_hosts, needs_token) in [(vec!["*".into()], false), (Vec::new(), true)] {
-            let hosts = Hosts::new(&ApiOptions { allowed_hosts, ..ApiOptions::default() }, needs_token);
+            let hosts =
+                Hosts::new(&ApiOptions { allowed_hosts, ..ApiOptions::default() }, needs_token);
             assert!(hosts.admits("any.example:1") && !hosts.admits("a b:x"));
         }
     }

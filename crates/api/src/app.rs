@@ -1,7 +1,10 @@
 //! The middleware around all views: hosts, origins, tokens, admission, metrics, panics, and the form of errors. It is thin on purpose: a hot
 //! read spends more time in HTTP than in the store, so nothing here allocates unless something is wrong.
 
-use std::{any::Any, convert::Infallible, net::SocketAddr, panic::AssertUnwindSafe, sync::Arc, time::Instant};
+use std::{
+    any::Any, convert::Infallible, net::SocketAddr, panic::AssertUnwindSafe, sync::Arc,
+    time::Instant,
+};
 
 use axum::extract::Request;
 use futures_util::FutureExt;
@@ -84,7 +87,9 @@ impl App {
             return link;
         }
         let Some(cors) = &self.cors else { return answer(&self.api, self.peer, request).await };
-        let inner = tower::service_fn(async |request| Ok::<_, Infallible>(answer(&self.api, self.peer, request).await));
+        let inner = tower::service_fn(async |request| {
+            Ok::<_, Infallible>(answer(&self.api, self.peer, request).await)
+        });
         match cors.layer(inner).oneshot(request).await {
             Ok(response) => response,
             Err(never) => match never {},
@@ -140,15 +145,26 @@ impl Exchange {
         if let Some(logged) = &self.logged {
             logged.answered(self.operation, &response, self.started);
         }
-        if self.operation == Operation::Unknown || response.status().is_client_error() || response.status().is_server_error() {
-            response.headers_mut().entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+        if self.operation == Operation::Unknown
+            || response.status().is_client_error()
+            || response.status().is_server_error()
+        {
+            response
+                .headers_mut()
+                .entry(header::CACHE_CONTROL)
+                .or_insert(HeaderValue::from_static("no-store"));
         }
         response
     }
 }
 
 /// Checks a request, then lets its view answer.
-async fn guarded(api: &Shared, exchange: &Exchange, route: Result<Operation, NoRoute>, mut request: Request) -> Result<Response, Problem> {
+async fn guarded(
+    api: &Shared,
+    exchange: &Exchange,
+    route: Result<Operation, NoRoute>,
+    mut request: Request,
+) -> Result<Response, Problem> {
     if !request.body().is_end_stream() && has_other_coding(request.headers()) {
         return Err(Problem::new(
             Kind::BadRequest,
@@ -156,11 +172,16 @@ async fn guarded(api: &Shared, exchange: &Exchange, route: Result<Operation, NoR
         )
         .close());
     }
-    if request.extensions().get::<ProbesOnly>().is_some() && !route.as_ref().is_ok_and(|operation| operation.is_probe()) {
+    if request.extensions().get::<ProbesOnly>().is_some()
+        && !route.as_ref().is_ok_and(|operation| operation.is_probe())
+    {
         return Err(Problem::from(Reason::TooManyConnections).close());
     }
     if request.headers().len() > HEADERS_MAX {
-        let detail = format!("The request has {} header fields; the limit is {HEADERS_MAX}.", request.headers().len());
+        let detail = format!(
+            "The request has {} header fields; the limit is {HEADERS_MAX}.",
+            request.headers().len()
+        );
         return Err(Problem::new(Kind::HeadTooLarge, detail).close());
     }
     api.hosts.check(request.version(), request.uri(), request.headers())?;
@@ -176,12 +197,23 @@ async fn guarded(api: &Shared, exchange: &Exchange, route: Result<Operation, NoR
         let _ = logged.caller.set(Arc::clone(&caller));
     }
     // The memory of a body is reserved as it arrives.
-    let demand = if exchange.operation.can_be_shed() { Demand::Entries { bytes: 0 } } else { Demand::Control };
-    let session = api.service.enter(&caller, demand).map_err(|error| Problem::from(error).close_if_overloaded())?;
+    let demand = if exchange.operation.can_be_shed() {
+        Demand::Entries { bytes: 0 }
+    } else {
+        Demand::Control
+    };
+    let session = api
+        .service
+        .enter(&caller, demand)
+        .map_err(|error| Problem::from(error).close_if_overloaded())?;
     let operation = route.map_err(|no_route| match no_route {
-        NoRoute::Path => Problem::new(Kind::UnknownPath, "There is nothing at this path; keys are at /kv-store/v1/kv/<key>/."),
+        NoRoute::Path => Problem::new(
+            Kind::UnknownPath,
+            "There is nothing at this path; keys are at /kv-store/v1/kv/<key>/.",
+        ),
         NoRoute::Method(allowed) => {
-            let problem = Problem::new(Kind::MethodNotAllowed, format!("This path takes {allowed}."));
+            let problem =
+                Problem::new(Kind::MethodNotAllowed, format!("This path takes {allowed}."));
             match HeaderValue::from_str(&allowed) {
                 Ok(allowed) => problem.header(header::ALLOW, allowed),
                 Err(_) => problem,
@@ -198,12 +230,19 @@ async fn guarded(api: &Shared, exchange: &Exchange, route: Result<Operation, NoR
 /// Whether the body has another transfer coding than `chunked`: hyper looks at the last one alone.
 fn has_other_coding(headers: &HeaderMap) -> bool {
     let mut codings = headers.get_all(header::TRANSFER_ENCODING).into_iter();
-    codings.next().is_some_and(|coding| !coding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked") || codings.next().is_some())
+    codings.next().is_some_and(|coding| {
+        !coding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked") || codings.next().is_some()
+    })
 }
 
 /// Does the work, and answers for it where it panics.
-pub(crate) async fn catching<T>(work: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
-    AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| Err(Problem::panicked(panic_message(&*panic))))
+pub(crate) async fn catching<T>(
+    work: impl Future<Output = Result<T, Problem>>,
+) -> Result<T, Problem> {
+    AssertUnwindSafe(work)
+        .catch_unwind()
+        .await
+        .unwrap_or_else(|panic| Err(Problem::panicked(panic_message(&*panic))))
 }
 
 /// Turns a problem into the answer, and logs what the answer does not say.

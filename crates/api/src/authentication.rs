@@ -18,27 +18,47 @@ impl Shared {
     ///
     /// # Errors
     /// 401, or 503 where the tokens can't be read now.
-    pub(crate) fn caller_of(&self, request: &mut Request, operation: Operation) -> Result<(Arc<Caller>, Option<Link>), Problem> {
+    pub(crate) fn caller_of(
+        &self,
+        request: &mut Request,
+        operation: Operation,
+    ) -> Result<(Arc<Caller>, Option<Link>), Problem> {
         let uri = request.uri().path_and_query().map_or("", |uri| uri.as_str());
         if let Some((target, signature)) = link::split_last(uri, link::SIGNATURE) {
             let (caller, link) = self.caller_of_link(request.method(), target, signature)?;
             *request.uri_mut() = link.uri.clone();
             return Ok((caller, Some(link)));
         }
-        let token = bearer_token(request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes));
-        let caller = self.service.known_tokens().caller(token).or_else(|why| match (why, operation, token) {
-            (Unauthenticated::Unread, Operation::Metrics, Some(token)) => self.service.scraper(token).ok_or(why),
-            _ => Err(why),
+        let token =
+            bearer_token(request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes));
+        let caller = self.service.known_tokens().caller(token).or_else(|why| {
+            match (why, operation, token) {
+                (Unauthenticated::Unread, Operation::Metrics, Some(token)) => {
+                    self.service.scraper(token).ok_or(why)
+                }
+                _ => Err(why),
+            }
         });
         Ok((caller.map_err(unauthorized)?, None))
     }
 
-    fn caller_of_link(&self, method: &Method, target: &str, signature: &str) -> Result<(Arc<Caller>, Link), Problem> {
+    fn caller_of_link(
+        &self,
+        method: &Method,
+        target: &str,
+        signature: &str,
+    ) -> Result<(Arc<Caller>, Link), Problem> {
         let tokens = self.service.known_tokens();
         let is_verified = tokens.has_own();
-        let caller = if is_verified { self.service.caller_of_link(&link::spellings(target), signature) } else { tokens.caller(None) };
+        let caller = if is_verified {
+            self.service.caller_of_link(&link::spellings(target), signature)
+        } else {
+            tokens.caller(None)
+        };
         match (caller, Link::parse(target, is_verified)) {
-            (Ok(caller), Some(link)) if method == Method::GET || method == Method::HEAD => Ok((caller, link)),
+            (Ok(caller), Some(link)) if method == Method::GET || method == Method::HEAD => {
+                Ok((caller, link))
+            }
             (Err(Unauthenticated::Unread), _) => Err(unauthorized(Unauthenticated::Unread)),
             _ => {
                 let detail = "The link has expired, or its token was revoked, or it is for another request; ask for a new one.";
@@ -63,7 +83,9 @@ fn unauthorized(why: Unauthenticated) -> Problem {
         Unauthenticated::Unknown | Unauthenticated::Unread => {
             "The token that was sent is not known here, or it was revoked, or it has expired."
         }
-        Unauthenticated::NotConfigured => "The store has tokens, and this node was started without KVSTORE_TOKEN; start it with that.",
+        Unauthenticated::NotConfigured => {
+            "The store has tokens, and this node was started without KVSTORE_TOKEN; start it with that."
+        }
     };
     let problem = Problem::new(Kind::Unauthorized, detail);
     problem.header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"kvstore\""))

@@ -16,7 +16,10 @@ pub(crate) struct HostPattern {
 impl HostPattern {
     /// The patterns of a setting, without `*`, for which there is [`has_wildcard`].
     pub(crate) fn parse_all(setting: &str, entries: &[String]) -> Vec<Self> {
-        let words = entries.iter().filter(|entry| entry.trim() != "*").flat_map(|entry| entry.split_whitespace());
+        let words = entries
+            .iter()
+            .filter(|entry| entry.trim() != "*")
+            .flat_map(|entry| entry.split_whitespace());
         let parse = |entry: &str| {
             let pattern = Self::parse(entry);
             if pattern.is_none() {
@@ -34,10 +37,15 @@ impl HostPattern {
     /// One pattern; `None` where it can match nothing.
     pub(crate) fn parse(entry: &str) -> Option<Self> {
         let entry = entry.trim_matches(['"', '\'']).to_ascii_lowercase();
-        let (scheme, rest) = entry.split_once("://").map_or((None, &*entry), |(scheme, rest)| (Some(scheme), rest));
+        let (scheme, rest) =
+            entry.split_once("://").map_or((None, &*entry), |(scheme, rest)| (Some(scheme), rest));
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let is_subnet = scheme.is_none() && path.parse::<u8>().is_ok();
-        let (host, port) = if authority.parse::<Ipv6Addr>().is_ok() { (authority, None) } else { split_port(authority)? };
+        let (host, port) = if authority.parse::<Ipv6Addr>().is_ok() {
+            (authority, None)
+        } else {
+            split_port(authority)?
+        };
         let host = match host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
             Ok(address) if !host.starts_with('[') => format!("[{address}]"),
             Ok(_) => host.to_owned(),
@@ -45,13 +53,19 @@ impl HostPattern {
         };
         let is_valid = scheme.is_none_or(|scheme| scheme.split('+').all(is_name))
             && port.is_none_or(|port| port == "*" || port.parse::<u16>().is_ok());
-        (is_valid && !is_subnet).then(|| Self { scheme: scheme.map(str::to_owned), host, port: port.map(str::to_owned) })
+        (is_valid && !is_subnet).then(|| Self {
+            scheme: scheme.map(str::to_owned),
+            host,
+            port: port.map(str::to_owned),
+        })
     }
 
     /// Whether a `Host` header matches. A pattern without a port takes any; the header leaves out 80 and 443.
     pub(crate) fn matches_host(&self, name: &str, port: Option<&str>) -> bool {
-        let port_fits =
-            matches!((self.port.as_deref(), port), (None | Some("*"), _) | (Some("80" | "443"), None)) || self.port.as_deref() == port;
+        let port_fits = matches!(
+            (self.port.as_deref(), port),
+            (None | Some("*"), _) | (Some("80" | "443"), None)
+        ) || self.port.as_deref() == port;
         port_fits && self.matches_name(name)
     }
 
@@ -66,12 +80,16 @@ impl HostPattern {
         };
         let scheme_fits = self.scheme.as_ref().map_or(default_port.is_some(), |own| own == scheme);
         let own_port = self.port.as_deref().or(default_port);
-        scheme_fits && (own_port == Some("*") || own_port == port.or(default_port)) && self.matches_name(name)
+        scheme_fits
+            && (own_port == Some("*") || own_port == port.or(default_port))
+            && self.matches_name(name)
     }
 
     fn matches_name(&self, name: &str) -> bool {
         match self.host.strip_prefix("*.") {
-            Some(domain) => name.split_once('.').is_some_and(|(label, rest)| is_name(label) && rest.eq_ignore_ascii_case(domain)),
+            Some(domain) => name
+                .split_once('.')
+                .is_some_and(|(label, rest)| is_name(label) && rest.eq_ignore_ascii_case(domain)),
             None => name.eq_ignore_ascii_case(&self.host),
         }
     }
@@ -84,7 +102,11 @@ pub(crate) fn has_wildcard(entries: &[String]) -> bool {
 
 /// A host and the text of its port; `None` where it is malformed.
 pub(crate) fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
-    let end = if authority.starts_with('[') { authority.find(']')? + 1 } else { authority.find(':').unwrap_or(authority.len()) };
+    let end = if authority.starts_with('[') {
+        authority.find(']')? + 1
+    } else {
+        authority.find(':').unwrap_or(authority.len())
+    };
     match authority.split_at_checked(end)? {
         ("", _) => None,
         (name, "") => Some((name, None)),
@@ -93,7 +115,10 @@ pub(crate) fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
 }
 
 fn is_name(name: &str) -> bool {
-    let is_label = |label: &str| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+    };
     name.strip_suffix('.').unwrap_or(name).split('.').all(is_label)
 }
 
@@ -119,14 +144,22 @@ mod tests {
                 "http://localhost:5173 https://localhost:5173",
                 "http://localhost http://localhost:51730 app://localhost:5173",
             ),
-            ("http://localhost:*", "http://localhost:3000 http://localhost", "https://localhost:3000 http://localhost.example:3000"),
+            (
+                "http://localhost:*",
+                "http://localhost:3000 http://localhost",
+                "https://localhost:3000 http://localhost.example:3000",
+            ),
             ("\"HTTPS://A.example:443/app/\"", "https://a.example", "http://a.example:443 null"),
             ("capacitor://localhost", "capacitor://localhost", "http://localhost"),
             ("[::1]:3000", "http://[::1]:3000", "http://[::1]"),
         ] {
             let pattern = HostPattern::parse(entry).expect(entry);
-            matching.split(' ').for_each(|origin| assert!(pattern.matches_origin(origin), "{entry} must match {origin}"));
-            others.split(' ').for_each(|origin| assert!(!pattern.matches_origin(origin), "{entry} must not match {origin}"));
+            matching.split(' ').for_each(|origin| {
+                assert!(pattern.matches_origin(origin), "{entry} must match {origin}")
+            });
+            others.split(' ').for_each(|origin| {
+                assert!(!pattern.matches_origin(origin), "{entry} must not match {origin}")
+            });
         }
     }
 
@@ -140,13 +173,28 @@ mod tests {
             ("*.kv.example", "kv.example", None, false),
             ("fd00::1", "[fd00::1]", Some("8000"), true),
         ] {
-            assert_eq!(HostPattern::parse(entry).expect(entry).matches_host(name, port), expected, "{entry}: {name} {port:?}");
+            assert_eq!(
+                HostPattern::parse(entry).expect(entry).matches_host(name, port),
+                expected,
+                "{entry}: {name} {port:?}"
+            );
         }
     }
 
     #[test]
     fn an_entry_that_can_match_nothing_is_no_pattern() {
-        for entry in ["https://*", "*.", "app-*.example", ".example", "bücher.example", "a:x", "a:99999", "a;b", "10.0.0.0/8", "http:/a"] {
+        for entry in [
+            "https://*",
+            "*.",
+            "app-*.example",
+            ".example",
+            "bücher.example",
+            "a:x",
+            "a:99999",
+            "a;b",
+            "10.0.0.0/8",
+            "http:/a",
+        ] {
             assert!(HostPattern::parse(entry).is_none(), "{entry}");
         }
     }

@@ -71,7 +71,8 @@ impl HyperTurn<'_> {
 
         let service = service_fn(|mut request: hyper::Request<Incoming>| {
             watch.begin();
-            let keeps_alive = request.version() == Version::HTTP_11 && !request.headers().contains_key(header::CONNECTION);
+            let keeps_alive = request.version() == Version::HTTP_11
+                && !request.headers().contains_key(header::CONNECTION);
             watch.set_between(keeps_alive && request.body().is_end_stream());
             if serves == Serves::Probes {
                 request.extensions_mut().insert(ProbesOnly);
@@ -91,7 +92,9 @@ impl HyperTurn<'_> {
                     // There is one at most: the connection is not HTTP after it.
                     let _ = link.set(taken.clone());
                 } else if app.is_leaving() {
-                    answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                    answer
+                        .headers_mut()
+                        .insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
                 if answer.headers().contains_key(header::CONNECTION) {
                     watch.set_between(false);
@@ -102,7 +105,11 @@ impl HyperTurn<'_> {
         });
         let connection = http.serve_connection(TokioIo::new(io), service);
         let mut until_wanted = UntilWanted { connection, watch };
-        let end = closing.drive(place, watch, &mut until_wanted, |turn| Pin::new(&mut turn.connection).graceful_shutdown()).await;
+        let end = closing
+            .drive(place, watch, &mut until_wanted, |turn| {
+                Pin::new(&mut turn.connection).graceful_shutdown()
+            })
+            .await;
         let parts = until_wanted.connection.into_parts();
         let mut io = parts.io.into_inner();
         match end {
@@ -112,13 +119,22 @@ impl HyperTurn<'_> {
                 Turn::Wanted(io)
             }
             End::Protocol(Ok(_)) if let Some(link) = link.get() => Turn::Linked(link.clone(), io),
-            End::Protocol(Ok(_)) if !watch.has_ended() && !closing.is_draining() => Turn::Lingers(io),
-            End::Protocol(Err(error)) if error.is_timeout() && watch.has_partial_head() => {
-                Turn::Refused(io, Problem::new(Kind::HeadTimeout, "Send the whole head of the request at once."))
+            End::Protocol(Ok(_)) if !watch.has_ended() && !closing.is_draining() => {
+                Turn::Lingers(io)
             }
-            End::Protocol(Err(_)) if watch.had_no_room() => Turn::Refused(io, Reason::BuffersFull.into()),
+            End::Protocol(Err(error)) if error.is_timeout() && watch.has_partial_head() => {
+                Turn::Refused(
+                    io,
+                    Problem::new(Kind::HeadTimeout, "Send the whole head of the request at once."),
+                )
+            }
+            End::Protocol(Err(_)) if watch.had_no_room() => {
+                Turn::Refused(io, Reason::BuffersFull.into())
+            }
             // Its body is not whole, so nothing was done.
-            End::Evicted if watch.is_answering() => Turn::Refused(io, Reason::TooManyConnections.into()),
+            End::Evicted if watch.is_answering() => {
+                Turn::Refused(io, Reason::TooManyConnections.into())
+            }
             End::Protocol(_) | End::Evicted | End::Cut => Turn::Ended,
         }
     }

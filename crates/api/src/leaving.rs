@@ -19,7 +19,11 @@ pub(crate) struct Leaving {
 
 impl Leaving {
     pub(crate) fn new() -> Self {
-        Self { epoch: Instant::now(), probed_ms: AtomicU64::new(0), has_begun: AtomicBool::new(false) }
+        Self {
+            epoch: Instant::now(),
+            probed_ms: AtomicU64::new(0),
+            has_begun: AtomicBool::new(false),
+        }
     }
 
     fn now_ms(&self) -> u64 {

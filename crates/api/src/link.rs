@@ -15,8 +15,17 @@ pub(crate) const SIGNATURE: &str = "link=";
 pub(crate) const FILENAME: &str = "filename=";
 
 /// What browsers encode or replace before they send a URL (the percent-encode sets of the WHATWG URL standard).
-const REWRITTEN: &AsciiSet =
-    &CONTROLS.add(b'\'').add(b'"').add(b'<').add(b'>').add(b'`').add(b'{').add(b'}').add(b'^').add(b'|').add(b'\\');
+const REWRITTEN: &AsciiSet = &CONTROLS
+    .add(b'\'')
+    .add(b'"')
+    .add(b'<')
+    .add(b'>')
+    .add(b'`')
+    .add(b'{')
+    .add(b'}')
+    .add(b'^')
+    .add(b'|')
+    .add(b'\\');
 
 /// What is signed: a path with its query and file name, spelled so that browsers send it unchanged.
 pub(crate) fn target(path: &str, filename: Option<&str>) -> String {
@@ -30,7 +39,9 @@ pub(crate) fn target(path: &str, filename: Option<&str>) -> String {
 /// The spellings in which a received target may have been signed. All of them decode to the same request.
 pub(crate) fn spellings(received: &str) -> Vec<String> {
     // Earlier versions signed apostrophes unencoded.
-    let earlier = received.split_once('?').map(|(path, query)| format!("{path}?{}", query.replace("%27", "'")));
+    let earlier = received
+        .split_once('?')
+        .map(|(path, query)| format!("{path}?{}", query.replace("%27", "'")));
     [received.to_owned(), target(received, None)].into_iter().chain(earlier).collect()
 }
 
@@ -57,8 +68,10 @@ pub(crate) struct Link {
 impl Link {
     /// Takes a link's target apart.
     pub(crate) fn parse(target: &str, is_verified: bool) -> Option<Self> {
-        let (uri, filename) = split_last(target, FILENAME).map_or((target, None), |(uri, name)| (uri, Some(name)));
-        let filename = filename.map(|name| percent_decode_str(name).decode_utf8_lossy().into_owned());
+        let (uri, filename) =
+            split_last(target, FILENAME).map_or((target, None), |(uri, name)| (uri, Some(name)));
+        let filename =
+            filename.map(|name| percent_decode_str(name).decode_utf8_lossy().into_owned());
         Some(Self { uri: uri.parse().ok()?, filename, is_verified })
     }
 
@@ -70,7 +83,8 @@ impl Link {
         let headers = response.headers_mut();
         // Only the value itself is served in ranges. Its entry as JSON must not be saved under the name of a picture or an archive.
         let extension = if headers.contains_key(header::ACCEPT_RANGES) { "" } else { ".json" };
-        let filename = self.filename.or_else(|| Some(format!("{}{extension}", last_part_of_key(&self.uri)?)));
+        let filename =
+            self.filename.or_else(|| Some(format!("{}{extension}", last_part_of_key(&self.uri)?)));
         if let Some(disposition) = filename.as_deref().and_then(disposition) {
             headers.insert(header::CONTENT_DISPOSITION, disposition);
         }
@@ -95,8 +109,15 @@ pub(crate) fn is_forbidden_in_filename(character: char) -> bool {
 /// `Content-Disposition` by RFC 6266: the name in ASCII, which is all that curl reads, and in UTF-8 where that differs.
 fn disposition(filename: &str) -> Option<HeaderValue> {
     let name = filename.replace(is_forbidden_in_filename, "_");
-    let ascii = name.replace(|character: char| !character.is_ascii() || matches!(character, '"' | '%' | ';'), "_");
-    let exact = if ascii == name { String::new() } else { format!("; filename*=UTF-8''{}", utf8_percent_encode(&name, ENCODED)) };
+    let ascii = name.replace(
+        |character: char| !character.is_ascii() || matches!(character, '"' | '%' | ';'),
+        "_",
+    );
+    let exact = if ascii == name {
+        String::new()
+    } else {
+        format!("; filename*=UTF-8''{}", utf8_percent_encode(&name, ENCODED))
+    };
     HeaderValue::try_from(format!("inline; filename=\"{ascii}\"{exact}")).ok()
 }
 

@@ -10,8 +10,10 @@ use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram,
 use crate::operation::Operation;
 
 /// The statuses that answers have, most frequent first. Any other is counted as `other`.
-const STATUSES: [u16; 24] =
-    [200, 201, 204, 304, 404, 412, 400, 401, 403, 405, 408, 409, 410, 413, 415, 421, 422, 429, 431, 500, 501, 503, 504, 507];
+const STATUSES: [u16; 24] = [
+    200, 201, 204, 304, 404, 412, 400, 401, 403, 405, 408, 409, 410, 413, 415, 421, 422, 429, 431,
+    500, 501, 503, 504, 507,
+];
 
 /// The statuses that alerts go by. Their series begin at 0, or `increase()` would not see the first answer.
 const ALERTED_OF_WRITES: &[u16] = &[503, 504, 507];

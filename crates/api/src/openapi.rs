@@ -58,7 +58,12 @@ const INTRODUCTION: &str = include_str!("openapi/introduction.md");
 
 impl Modify for Introduction {
     fn modify(&self, model: &mut Model) {
-        model.info.description = Some(INTRODUCTION.replace("{{problems}}", problems::table().trim_end()).trim_end().to_owned());
+        model.info.description = Some(
+            INTRODUCTION
+                .replace("{{problems}}", problems::table().trim_end())
+                .trim_end()
+                .to_owned(),
+        );
     }
 }
 
@@ -69,7 +74,10 @@ impl Modify for Token {
     fn modify(&self, model: &mut Model) {
         let components = model.components.get_or_insert_with(Default::default);
         let description = "The server's token (`KVSTORE_TOKEN`), or one made with it. A server without one takes every request.";
-        let scheme = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(description)).build();
+        let scheme = HttpBuilder::new()
+            .scheme(HttpAuthScheme::Bearer)
+            .description(Some(description))
+            .build();
         components.add_security_scheme("token", SecurityScheme::Http(scheme));
     }
 }
@@ -179,9 +187,15 @@ mod tests {
         let paths = document["paths"].as_object().unwrap();
         let mut documented: Vec<_> = paths
             .iter()
-            .flat_map(|(path, item)| item.as_object().unwrap().keys().map(move |method| format!("{} {path}", method.to_uppercase())))
+            .flat_map(|(path, item)| {
+                item.as_object()
+                    .unwrap()
+                    .keys()
+                    .map(move |method| format!("{} {path}", method.to_uppercase()))
+            })
             .collect();
-        let mut routed: Vec<_> = ROUTES.iter().map(|route| format!("{} {}", route.method, route.path)).collect();
+        let mut routed: Vec<_> =
+            ROUTES.iter().map(|route| format!("{} {}", route.method, route.path)).collect();
         documented.sort();
         routed.sort();
         assert_eq!(documented, routed);
@@ -191,8 +205,14 @@ mod tests {
     fn operation_ids_are_distinct() {
         let document: serde_json::Value = serde_json::from_slice(&document().json).unwrap();
         let items = document["paths"].as_object().unwrap().values();
-        let mut ids: Vec<_> =
-            items.flat_map(|item| item.as_object().unwrap().values().map(|operation| operation["operationId"].to_string())).collect();
+        let mut ids: Vec<_> = items
+            .flat_map(|item| {
+                item.as_object()
+                    .unwrap()
+                    .values()
+                    .map(|operation| operation["operationId"].to_string())
+            })
+            .collect();
         let all = ids.len();
         ids.sort();
         ids.dedup();

@@ -57,7 +57,8 @@ impl Origins {
 
     fn allows(&self, origin: &HeaderValue) -> bool {
         let origin = origin.to_str().unwrap_or_default();
-        (self.allows_null && origin == "null") || self.patterns.iter().any(|pattern| pattern.matches_origin(origin))
+        (self.allows_null && origin == "null")
+            || self.patterns.iter().any(|pattern| pattern.matches_origin(origin))
     }
 
     /// CORS for these origins; none means off.
@@ -66,7 +67,11 @@ impl Origins {
             return None;
         }
         let origins = self.clone();
-        let allowed = if self.allows_all { AllowOrigin::any() } else { AllowOrigin::predicate(move |origin, _| origins.allows(origin)) };
+        let allowed = if self.allows_all {
+            AllowOrigin::any()
+        } else {
+            AllowOrigin::predicate(move |origin, _| origins.allows(origin))
+        };
         let request_headers = [
             "authorization",
             "content-type",
@@ -100,7 +105,14 @@ impl Origins {
             CorsLayer::new()
                 .allow_origin(allowed)
                 .max_age(PREFLIGHT_MAX_AGE)
-                .allow_methods([Method::GET, Method::HEAD, Method::PUT, Method::PATCH, Method::POST, Method::DELETE])
+                .allow_methods([
+                    Method::GET,
+                    Method::HEAD,
+                    Method::PUT,
+                    Method::PATCH,
+                    Method::POST,
+                    Method::DELETE,
+                ])
                 .allow_headers(request_headers.map(HeaderName::from_static))
                 .expose_headers(answer_headers.map(HeaderName::from_static)),
         )
@@ -109,7 +121,9 @@ impl Origins {
 
 /// Whether an origin is at the host and port that a request is for. The scheme is not compared: a proxy may have ended TLS.
 fn is_at_host(origin: &HeaderValue, host: Option<&HeaderValue>) -> bool {
-    let (Ok(origin), Some(Ok(host))) = (origin.to_str(), host.map(HeaderValue::to_str)) else { return false };
+    let (Ok(origin), Some(Ok(host))) = (origin.to_str(), host.map(HeaderValue::to_str)) else {
+        return false;
+    };
     let Some((scheme, place)) = origin.split_once("://") else { return false };
     // An origin leaves its scheme's port out; a client may write it into Host.
     let host = host.strip_suffix(if scheme == "https" { ":443" } else { ":80" }).unwrap_or(host);
@@ -122,7 +136,9 @@ mod tests {
 
     #[test]
     fn an_origin_is_compared_with_host_and_port() {
-        let is_at = |origin, host| is_at_host(&HeaderValue::from_static(origin), Some(&HeaderValue::from_static(host)));
+        let is_at = |origin, host| {
+            is_at_host(&HeaderValue::from_static(origin), Some(&HeaderValue::from_static(host)))
+        };
         for (origin, host) in [
             ("http://192.168.0.1:8000", "192.168.0.1:8000"),
             ("http://kv.example", "KV.example"),
@@ -144,6 +160,9 @@ mod tests {
         ] {
             assert!(!is_at(origin, host), "{origin} is not at {host}");
         }
-        assert!(!is_at_host(&HeaderValue::from_static("http://kv.example"), None), "HTTP/1.0 need not name a host");
+        assert!(
+            !is_at_host(&HeaderValue::from_static("http://kv.example"), None),
+            "HTTP/1.0 need not name a host"
+        );
     }
 }

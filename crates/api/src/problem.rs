@@ -139,18 +139,36 @@ impl Problem {
     /// A problem; `detail` is one sentence that a person can act on.
     pub(crate) fn new(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Self {
         let (detail, outcome) = (detail.into(), WriteOutcome::NotApplied);
-        Self(Box::new(Inner { kind, detail, faults: Faults::default(), reason: None, outcome, headers: Vec::new(), cause: None }))
+        Self(Box::new(Inner {
+            kind,
+            detail,
+            faults: Faults::default(),
+            reason: None,
+            outcome,
+            headers: Vec::new(),
+            cause: None,
+        }))
     }
 
     /// A problem with a list of faults.
     pub(crate) fn with_faults(kind: Kind, faults: Faults) -> Self {
         let detail = match faults.list.first() {
             Some(only) if faults.count == 1 => {
-                format!("{}: {}.", if only.pointer.is_empty() { "The body" } else { &only.pointer }, only.detail)
+                format!(
+                    "{}: {}.",
+                    if only.pointer.is_empty() { "The body" } else { &only.pointer },
+                    only.detail
+                )
             }
-            _ if kind == Kind::PreconditionFailed => format!("{} conditions did not hold; see errors.", faults.count),
+            _ if kind == Kind::PreconditionFailed => {
+                format!("{} conditions did not hold; see errors.", faults.count)
+            }
             _ if faults.count > faults.list.len() => {
-                format!("The body has {} faults; the first {} are listed.", faults.count, faults.list.len())
+                format!(
+                    "The body has {} faults; the first {} are listed.",
+                    faults.count,
+                    faults.list.len()
+                )
             }
             _ => format!("The body has {} faults; see errors.", faults.count),
         };
@@ -191,9 +209,12 @@ impl Problem {
 
     /// A handler panicked. Whether a write was applied is not known.
     pub(crate) fn panicked(message: &str) -> Self {
-        Self::new(Kind::Internal, "The server failed on this request; report it with the request id.")
-            .outcome_unknown()
-            .cause(format!("a handler panicked: {message}"))
+        Self::new(
+            Kind::Internal,
+            "The server failed on this request; report it with the request id.",
+        )
+        .outcome_unknown()
+        .cause(format!("a handler panicked: {message}"))
     }
 
     /// Logs the cause, if anything went wrong inside.
@@ -225,7 +246,11 @@ impl Problem {
         let (status, body) = self.document("-", true);
         let retry = if self.0.reason.is_some() { "retry-after: 1\r\n" } else { "" };
         let fields = "content-type: application/problem+json\r\ncache-control: no-store\r\nconnection: close";
-        format!("HTTP/1.1 {status}\r\n{retry}{fields}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into_bytes()
+        format!(
+            "HTTP/1.1 {status}\r\n{retry}{fields}\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        )
+        .into_bytes()
     }
 
     /// The answer. A refusal's reason is also an extension, for the request log.
@@ -251,7 +276,9 @@ impl Problem {
 /// A message of an error as a sentence.
 pub(crate) fn sentence(text: &str) -> String {
     let mut chars = text.chars();
-    chars.next().map_or_else(String::new, |first| format!("{}{}.", first.to_uppercase(), chars.as_str()))
+    chars
+        .next()
+        .map_or_else(String::new, |first| format!("{}{}.", first.to_uppercase(), chars.as_str()))
 }
 
 impl From<ServiceError> for Problem {
@@ -259,7 +286,13 @@ impl From<ServiceError> for Problem {
         match error {
             ServiceError::ValueTooLarge { item, .. } => {
                 let mut faults = Faults::default();
-                faults.push(item.map_or_else(|| "/value".to_owned(), |index| format!("/items/{index}/value")), error.to_string());
+                faults.push(
+                    item.map_or_else(
+                        || "/value".to_owned(),
+                        |index| format!("/items/{index}/value"),
+                    ),
+                    error.to_string(),
+                );
                 Self::with_faults(Kind::TooLarge, faults)
             }
             ServiceError::TooManyKeys { .. } => Self::new(Kind::BadItems, error.to_string()),
@@ -268,8 +301,12 @@ impl From<ServiceError> for Problem {
                 "This idempotency key was used before with another payload; send a new key with a new request.",
             ),
             ServiceError::Refused(refusal) => from_refusal(refusal.report()),
-            ServiceError::Forbidden { .. } => Self::new(Kind::Forbidden, sentence(&error.to_string())),
-            ServiceError::RightsEnded => Self::new(Kind::Unauthorized, sentence(&error.to_string())),
+            ServiceError::Forbidden { .. } => {
+                Self::new(Kind::Forbidden, sentence(&error.to_string()))
+            }
+            ServiceError::RightsEnded => {
+                Self::new(Kind::Unauthorized, sentence(&error.to_string()))
+            }
             ServiceError::Tokens(_) => Self::new(Kind::TokensUnfit, sentence(&error.to_string())),
             ServiceError::BackupUnderWay => Self::new(
                 Kind::BackupUnderWay,
@@ -289,9 +326,10 @@ impl From<Reason> for Problem {
 fn from_refusal(refusal: Refusal) -> Problem {
     let of = |kind| Problem::new(kind, sentence(&refusal.detail()));
     let mut problem = match refusal.class {
-        RefusalClass::RateLimited => {
-            of(Kind::RateLimited).retry_later().header(HeaderName::from_static("ratelimit"), HeaderValue::from_static("\"token\";r=0;t=1"))
-        }
+        RefusalClass::RateLimited => of(Kind::RateLimited).retry_later().header(
+            HeaderName::from_static("ratelimit"),
+            HeaderValue::from_static("\"token\";r=0;t=1"),
+        ),
         RefusalClass::Overloaded => of(Kind::Overloaded).retry_later(),
         RefusalClass::Unavailable => of(Kind::Unavailable).retry_later(),
         RefusalClass::NoSpace => of(Kind::NoSpace),
@@ -299,29 +337,43 @@ fn from_refusal(refusal: Refusal) -> Problem {
     };
     problem.0.reason = Some(refusal.reason);
     // The cause of a full disk is in the answer.
-    problem.0.cause = refusal.cause.filter(|_| refusal.class != RefusalClass::NoSpace).map(String::from);
+    problem.0.cause =
+        refusal.cause.filter(|_| refusal.class != RefusalClass::NoSpace).map(String::from);
     problem
 }
 
 fn from_store(error: StoreError) -> Problem {
     match error {
         StoreError::Refused(_) | StoreError::Unknown(_) => ServiceError::from(error).into(),
-        StoreError::TooLarge { limit } => {
-            Problem::new(Kind::TooLarge, format!("The values have more than {limit} bytes together; ask for fewer keys."))
-        }
-        StoreError::Members(reason) => Problem::new(Kind::MembersUnfit, format!("The nodes of the cluster can't be changed so: {reason}.")),
+        StoreError::TooLarge { limit } => Problem::new(
+            Kind::TooLarge,
+            format!("The values have more than {limit} bytes together; ask for fewer keys."),
+        ),
+        StoreError::Members(reason) => Problem::new(
+            Kind::MembersUnfit,
+            format!("The nodes of the cluster can't be changed so: {reason}."),
+        ),
         StoreError::Purged => Problem::new(
             Kind::ChangesPurged,
             "The changes after this cursor are not kept any more, or it is another store's; leave the cursor out, list the keys, and read on from there.",
         ),
-        StoreError::Damaged(_) => {
-            Problem::new(Kind::Internal, "Stored data that this request needs is damaged; see the server's log.").cause(error)
+        StoreError::Damaged(_) => Problem::new(
+            Kind::Internal,
+            "Stored data that this request needs is damaged; see the server's log.",
+        )
+        .cause(error),
+        StoreError::Checkpoint(_) => Problem::new(
+            Kind::Internal,
+            "A copy of the data could not be made; see the server's log.",
+        )
+        .cause(error),
+        StoreError::NotSupported(reason) => {
+            Problem::new(Kind::NotSupported, format!("This is not supported here: {reason}."))
         }
-        StoreError::Checkpoint(_) => {
-            Problem::new(Kind::Internal, "A copy of the data could not be made; see the server's log.").cause(error)
+        StoreError::Read(_) => {
+            Problem::new(Kind::Internal, "Reading stored data failed; see the server's log.")
+                .cause(error)
         }
-        StoreError::NotSupported(reason) => Problem::new(Kind::NotSupported, format!("This is not supported here: {reason}.")),
-        StoreError::Read(_) => Problem::new(Kind::Internal, "Reading stored data failed; see the server's log.").cause(error),
     }
 }
 

@@ -29,7 +29,12 @@ pub(crate) struct Logged {
 
 impl Logged {
     pub(crate) fn new(peer: Option<SocketAddr>, request: &Request) -> Self {
-        Self { peer, method: request.method().clone(), uri: request.uri().clone(), caller: OnceLock::new() }
+        Self {
+            peer,
+            method: request.method().clone(),
+            uri: request.uri().clone(),
+            caller: OnceLock::new(),
+        }
     }
 
     /// Writes the line.

@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
 use kvstore_net::{
-    BUFFER_BYTES_MAX, Closing, ConnectionLimit, End, GuardedIo, ListenerOptions, Place, Protocol, SendTimeouts, Serves, Stream, Tls,
-    TlsConfig, Watch, listen,
+    BUFFER_BYTES_MAX, Closing, ConnectionLimit, End, GuardedIo, ListenerOptions, Place, Protocol,
+    SendTimeouts, Serves, Stream, Tls, TlsConfig, Watch, listen,
 };
 use kvstore_service::{Budget, Reason};
 use kvstore_types::limits;
@@ -24,7 +24,10 @@ use crate::{
     cluster_link::Link,
     fast_path::{self, FastPath, Idle, Left},
     hyper_turn::{HyperTurn, Turn},
-    limits::{EVENTS_UNREAD_SECONDS_MAX, HEAD_BYTES_MAX, HEADER_TIMEOUT_MS_DEFAULT, SEND_TIMEOUT_MS_DEFAULT},
+    limits::{
+        EVENTS_UNREAD_SECONDS_MAX, HEAD_BYTES_MAX, HEADER_TIMEOUT_MS_DEFAULT,
+        SEND_TIMEOUT_MS_DEFAULT,
+    },
     problem::Problem,
     request_log,
 };
@@ -66,10 +69,17 @@ impl Default for ServeOptions {
 /// The listener is broken.
 //
 // Boxed: an `async fn` would be compiled again, with every handler that it can reach, by each crate that awaits it.
-pub fn serve(listener: TcpListener, app: App, options: ServeOptions, shutdown: CancellationToken) -> BoxFuture<'static, io::Result<usize>> {
+pub fn serve(
+    listener: TcpListener,
+    app: App,
+    options: ServeOptions,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, io::Result<usize>> {
     // A handshake has the time that a head has.
-    let tls = options.tls.clone().map(|config| Tls { config, handshake_timeout: options.header_timeout });
-    let limits = ListenerOptions { connections: options.connections.clone(), drain: options.drain, tls };
+    let tls =
+        options.tls.clone().map(|config| Tls { config, handshake_timeout: options.header_timeout });
+    let limits =
+        ListenerOptions { connections: options.connections.clone(), drain: options.drain, tls };
     Box::pin(async move { Ok(listen(listener, Http::new(app, &options), limits, shutdown).await) })
 }
 
@@ -101,17 +111,24 @@ impl Http {
             buffers: Budget::new(app.budget().limit() / 8),
             app,
             idle_timeout: options.header_timeout,
-            timeouts: SendTimeouts { answer: options.send_timeout, endless: options.send_timeout.min(unread) },
+            timeouts: SendTimeouts {
+                answer: options.send_timeout,
+                endless: options.send_timeout.min(unread),
+            },
         }
     }
 }
 
 impl Protocol for Http {
     async fn serve(&self, stream: Stream, place: Place, serves: Serves, closing: &Closing) {
-        let app = &self.app.with_peer(request_log::is_on().then(|| stream.peer_addr().ok()).flatten());
+        let app =
+            &self.app.with_peer(request_log::is_on().then(|| stream.peer_addr().ok()).flatten());
         let watch = Arc::new(Watch::new(&place));
         let mut buffers = self.buffers.nothing();
-        let mut io = GuardedIo::new(stream, Arc::clone(&watch), self.timeouts, move |bytes| buffers.set(bytes)).shared(fast_path::wants);
+        let mut io = GuardedIo::new(stream, Arc::clone(&watch), self.timeouts, move |bytes| {
+            buffers.set(bytes)
+        })
+        .shared(fast_path::wants);
         let mut fast_path = FastPath::new(app, &watch, closing);
         let mut timer = pin!(tokio::time::sleep(self.idle_timeout));
         loop {
@@ -130,7 +147,12 @@ impl Protocol for Http {
                     End::Protocol(_) | End::Evicted | End::Cut => return,
                 }
             }
-            let turn = HyperTurn { http: if serves == Serves::All { &self.http } else { &self.http_once }, app, serves, answer };
+            let turn = HyperTurn {
+                http: if serves == Serves::All { &self.http } else { &self.http_once },
+                app,
+                serves,
+                answer,
+            };
             match turn.serve(io, &watch, &place, closing).await {
                 Turn::Wanted(back) => io = back,
                 Turn::Ended => return,

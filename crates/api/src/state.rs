@@ -5,7 +5,9 @@ use std::{ops::Deref, sync::LazyLock};
 use bytes::Bytes;
 use kvstore_service::{Service, Session};
 
-use crate::{allowed_hosts::Hosts, leaving::Leaving, metrics::Metrics, options::ApiOptions, origins::Origins};
+use crate::{
+    allowed_hosts::Hosts, leaving::Leaving, metrics::Metrics, options::ApiOptions, origins::Origins,
+};
 
 /// The OpenAPI document in both its forms, each made when it is first asked for.
 pub(crate) struct Document {

@@ -103,9 +103,17 @@ pub(crate) static ASSETS: [Asset; 63] = [
     own!("pages.css", CSS),
     own!("redoc.css", CSS),
     own!("redoc.js", JAVASCRIPT),
-    asset("redoc.standalone.js", JAVASCRIPT, include_bytes!("../web/vendor/redoc/redoc.standalone.js")),
+    asset(
+        "redoc.standalone.js",
+        JAVASCRIPT,
+        include_bytes!("../web/vendor/redoc/redoc.standalone.js"),
+    ),
     own!("schema.js", JAVASCRIPT),
-    asset("swagger-ui-bundle.js", JAVASCRIPT, include_bytes!("../web/vendor/swagger-ui/swagger-ui-bundle.js")),
+    asset(
+        "swagger-ui-bundle.js",
+        JAVASCRIPT,
+        include_bytes!("../web/vendor/swagger-ui/swagger-ui-bundle.js"),
+    ),
     asset("swagger-ui.css", CSS, include_bytes!("../web/vendor/swagger-ui/swagger-ui.css")),
 ];
 /// The pages that are the same for everybody.
@@ -127,10 +135,17 @@ pub(crate) fn answer(asset: &'static Asset, headers: &HeaderMap) -> Result<Respo
     let etag = asset.etag.get_or_init(|| tag(asset.bytes));
     let precondition = conditions::of_read(headers, || etag.clone(), None);
     if precondition == Precondition::Failed {
-        return Err(Problem::new(Kind::PreconditionFailed, "The condition did not hold: the file has another ETag."));
+        return Err(Problem::new(
+            Kind::PreconditionFailed,
+            "The condition did not hold: the file has another ETag.",
+        ));
     }
     let unchanged = precondition == Precondition::NotModified;
-    let mut response = Response::new(if unchanged { Body::empty() } else { Body::from(Bytes::from_static(asset.bytes)) });
+    let mut response = Response::new(if unchanged {
+        Body::empty()
+    } else {
+        Body::from(Bytes::from_static(asset.bytes))
+    });
     if unchanged {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
     } else {

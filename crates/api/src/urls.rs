@@ -60,7 +60,8 @@ fn documented_path(method: &Method, path: &str) -> Option<&'static str> {
 
 fn allowed(documented: &str, path: &str) -> String {
     let batch = matches!(path.strip_prefix(KV), Some("batch" | "batch/"));
-    let routes = ROUTES.iter().filter(|route| route.path == documented || (batch && route.path == BATCH));
+    let routes =
+        ROUTES.iter().filter(|route| route.path == documented || (batch && route.path == BATCH));
     routes.map(|route| route.method.as_str()).collect::<Vec<_>>().join(", ")
 }
 
@@ -78,15 +79,25 @@ mod tests {
         assert_eq!(of(Method::POST, "/kv-store/v1/kv/batch"), Ok(Operation::Batch));
         assert_eq!(of(Method::PUT, "/kv-store/v1/kv/batch/"), Ok(Operation::PutValue));
         assert_eq!(of(Method::GET, "/kv-store/v1/kv/batch"), Ok(Operation::ReadValue));
-        assert_eq!(of(Method::OPTIONS, "/kv-store/v1/kv/batch/"), Err(NoRoute::Method("GET, PUT, PATCH, HEAD, DELETE, POST".into())));
-        assert_eq!(of(Method::POST, "/kv-store/v1/kv/a/"), Err(NoRoute::Method("GET, PUT, PATCH, HEAD, DELETE".into())));
+        assert_eq!(
+            of(Method::OPTIONS, "/kv-store/v1/kv/batch/"),
+            Err(NoRoute::Method("GET, PUT, PATCH, HEAD, DELETE, POST".into()))
+        );
+        assert_eq!(
+            of(Method::POST, "/kv-store/v1/kv/a/"),
+            Err(NoRoute::Method("GET, PUT, PATCH, HEAD, DELETE".into()))
+        );
     }
 
     /// Monitors that probe by HEAD reported an outage (RFC 9110, 9.1).
     #[test]
     fn what_takes_get_takes_head() {
         for route in ROUTES.iter().filter(|route| route.method == Method::GET) {
-            assert!(ROUTES.iter().any(|other| other.path == route.path && other.method == Method::HEAD), "HEAD {}", route.path);
+            assert!(
+                ROUTES.iter().any(|other| other.path == route.path && other.method == Method::HEAD),
+                "HEAD {}",
+                route.path
+            );
         }
     }
 

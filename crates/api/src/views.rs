@@ -26,9 +26,9 @@ mod tokens;
 use axum::extract::Request;
 
 pub(crate) use self::{
-    access::*, archive::*, backup::*, batch::*, changes::*, delete_range::*, delete_value::*, health::*, index::*, links::*, members::*,
-    metrics::*, pages::*, patch_value::*, probes::*, put_value::*, read_many::*, read_range::*, read_value::*, restore::*, schema::*,
-    tokens::*,
+    access::*, archive::*, backup::*, batch::*, changes::*, delete_range::*, delete_value::*,
+    health::*, index::*, links::*, members::*, metrics::*, pages::*, patch_value::*, probes::*,
+    put_value::*, read_many::*, read_range::*, read_value::*, restore::*, schema::*, tokens::*,
 };
 use crate::{
     operation::{Operation, with_operations},

@@ -15,12 +15,16 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use kvstore_storage::{ArchiveSource, LogRecord};
 use kvstore_types::Timestamp;
-use object_store::{GetResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _, path::Path};
+use object_store::{
+    GetResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _, path::Path,
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     error::ArchiveError,
-    limits::{DOWNLOADS_IN_FLIGHT, LOG_TAIL_OBJECTS_MAX, PART_BYTES, READ_RETRY_MAX, READ_RETRY_WAIT},
+    limits::{
+        DOWNLOADS_IN_FLIGHT, LOG_TAIL_OBJECTS_MAX, PART_BYTES, READ_RETRY_MAX, READ_RETRY_WAIT,
+    },
     log_object,
     merge::push_merging,
     object::{FOLDERS, LOG, Object, Parsed, is_store, log_offset},
@@ -67,9 +71,10 @@ impl StoredFiles {
     pub(crate) fn verify(&self, file: &ListedFile) -> Result<(), ArchiveError> {
         match self.by_hash.get(&file.blake3).map(|stored| stored.bytes) {
             None => Err(ArchiveError::Missing(file.label())),
-            Some(bytes) if bytes != file.bytes => {
-                Err(ArchiveError::damaged(&file.label(), &format!("it has {bytes} of {} bytes", file.bytes)))
-            }
+            Some(bytes) if bytes != file.bytes => Err(ArchiveError::damaged(
+                &file.label(),
+                &format!("it has {bytes} of {} bytes", file.bytes),
+            )),
             Some(_) => Ok(()),
         }
     }
@@ -78,9 +83,16 @@ impl StoredFiles {
 /// Whether a directory of this machine looks like an archive, whole or not.
 #[must_use]
 pub fn is_archive(dir: &std::path::Path) -> bool {
-    let names =
-        |dir: &std::path::Path| fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|file| file.file_name().into_string().ok());
-    let has_objects = |name: String| is_store(&name) && FOLDERS.iter().any(|folder| dir.join(&name).join(folder).is_dir());
+    let names = |dir: &std::path::Path| {
+        fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(|file| file.file_name().into_string().ok())
+    };
+    let has_objects = |name: String| {
+        is_store(&name) && FOLDERS.iter().any(|folder| dir.join(&name).join(folder).is_dir())
+    };
     names(dir).any(has_objects) || names(&dir.join(FILES)).any(|name| is_hash(&name))
 }
 
@@ -88,7 +100,13 @@ impl Archive {
     /// `place` is how messages name it, and how a start knows it again.
     #[must_use]
     pub fn new(objects: Arc<dyn ObjectStore>, place: &str) -> Self {
-        Self { objects, place: place.into(), is_transient: |_| false, has_answered: Arc::default(), is_directory: false }
+        Self {
+            objects,
+            place: place.into(),
+            is_transient: |_| false,
+            has_answered: Arc::default(),
+            is_directory: false,
+        }
     }
 
     /// Marks the location as a directory. An empty directory may be a mount point without its disk, so it is not treated as emptied.
@@ -138,11 +156,22 @@ impl Archive {
     }
 
     /// Lists the first page of a store's log objects that begin at this record or later.
-    pub(crate) async fn list_log_from(&self, store: &Arc<str>, first_record: u64) -> Result<Vec<Object>, ArchiveError> {
+    pub(crate) async fn list_log_from(
+        &self,
+        store: &Arc<str>,
+        first_record: u64,
+    ) -> Result<Vec<Object>, ArchiveError> {
         count("list");
         let (folder, offset) = (Path::from(&**store), log_offset(store, first_record).into());
-        let listing = self.objects.list_with_offset(Some(&format!("{store}/{LOG}").into()), &offset).take(LOG_TAIL_OBJECTS_MAX);
-        listing.err_into().try_filter_map(|meta| std::future::ready(parse(store, &folder, &meta))).try_collect().await
+        let listing = self
+            .objects
+            .list_with_offset(Some(&format!("{store}/{LOG}").into()), &offset)
+            .take(LOG_TAIL_OBJECTS_MAX);
+        listing
+            .err_into()
+            .try_filter_map(|meta| std::future::ready(parse(store, &folder, &meta)))
+            .try_collect()
+            .await
     }
 
     pub(crate) async fn list_top_level(&self) -> Result<TopLevel, ArchiveError> {
@@ -150,7 +179,12 @@ impl Archive {
         let listing = self.objects.list_with_delimiter(None).await?;
         Ok(TopLevel {
             has_label: listing.objects.iter().any(|object| object.location.as_ref() == LABEL),
-            stores: listing.common_prefixes.iter().map(ToString::to_string).filter(|folder| is_store(folder)).collect(),
+            stores: listing
+                .common_prefixes
+                .iter()
+                .map(ToString::to_string)
+                .filter(|folder| is_store(folder))
+                .collect(),
         })
     }
 
@@ -158,18 +192,33 @@ impl Archive {
     pub(crate) async fn has_files(&self) -> Result<bool, ArchiveError> {
         count("list");
         let folder = Path::from(FILES);
-        Ok(self.objects.list(Some(&folder)).try_any(|meta| std::future::ready(is_hash(below(&folder, &meta)))).await?)
+        Ok(self
+            .objects
+            .list(Some(&folder))
+            .try_any(|meta| std::future::ready(is_hash(below(&folder, &meta))))
+            .await?)
     }
 
     pub(crate) async fn list_files(&self) -> Result<StoredFiles, ArchiveError> {
         self.read("list", || self.list_files_once()).await
     }
 
-    async fn list_once(&self, push: fn(&mut Vec<Object>, Object)) -> Result<Vec<Object>, ArchiveError> {
+    async fn list_once(
+        &self,
+        push: fn(&mut Vec<Object>, Object),
+    ) -> Result<Vec<Object>, ArchiveError> {
         let mut objects = Vec::new();
-        for folder in self.objects.list_with_delimiter(None).await?.common_prefixes.iter().filter(|folder| is_store(folder.as_ref())) {
+        for folder in self
+            .objects
+            .list_with_delimiter(None)
+            .await?
+            .common_prefixes
+            .iter()
+            .filter(|folder| is_store(folder.as_ref()))
+        {
             count("list");
-            let (store, mut listing) = (Arc::from(folder.as_ref()), self.objects.list(Some(folder)));
+            let (store, mut listing) =
+                (Arc::from(folder.as_ref()), self.objects.list(Some(folder)));
             while let Some(meta) = listing.try_next().await? {
                 if let Some(object) = parse(&store, folder, &meta)? {
                     push(&mut objects, object);
@@ -185,7 +234,10 @@ impl Archive {
         while let Some(meta) = listing.try_next().await? {
             let name = below(&folder, &meta);
             if is_hash(name) {
-                files.by_hash.insert(name.to_owned(), StoredFile { bytes: meta.size, written: written(&meta) });
+                files.by_hash.insert(
+                    name.to_owned(),
+                    StoredFile { bytes: meta.size, written: written(&meta) },
+                );
             } else if name.strip_suffix(CLAIM_SUFFIX).is_some_and(is_hash) {
                 files.claims.push((meta.location.to_string(), written(&meta)));
             }
@@ -199,7 +251,10 @@ impl Archive {
         Ok(())
     }
 
-    pub(crate) async fn begin_parts(&self, path: String) -> Result<Box<dyn MultipartUpload>, ArchiveError> {
+    pub(crate) async fn begin_parts(
+        &self,
+        path: String,
+    ) -> Result<Box<dyn MultipartUpload>, ArchiveError> {
         count("put");
         Ok(self.objects.put_multipart(&path.into()).await?)
     }
@@ -210,7 +265,9 @@ impl Archive {
             return Ok(());
         }
         count("delete");
-        let mut deleted = self.objects.delete_stream(stream::iter(paths.into_iter().map(|path| Ok(path.into()))).boxed());
+        let mut deleted = self
+            .objects
+            .delete_stream(stream::iter(paths.into_iter().map(|path| Ok(path.into()))).boxed());
         while let Some(result) = deleted.next().await {
             match result {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
@@ -244,7 +301,10 @@ impl Archive {
     }
 
     /// The records of these objects, in their order; several are downloaded at one time.
-    pub(crate) fn read_logs(&self, objects: Vec<Object>) -> impl Stream<Item = Result<Vec<LogRecord>, ArchiveError>> + use<> {
+    pub(crate) fn read_logs(
+        &self,
+        objects: Vec<Object>,
+    ) -> impl Stream<Item = Result<Vec<LogRecord>, ArchiveError>> + use<> {
         let archive = self.clone();
         in_order(objects.into_iter().map(move |object| {
             let archive = archive.clone();
@@ -253,14 +313,24 @@ impl Archive {
     }
 
     /// All parts of these files, in their order; several are downloaded at one time. [`parts`] says which belong to a file.
-    pub(crate) fn read_files(&self, files: Vec<ListedFile>) -> impl Stream<Item = Result<Bytes, ArchiveError>> + use<> {
+    pub(crate) fn read_files(
+        &self,
+        files: Vec<ListedFile>,
+    ) -> impl Stream<Item = Result<Bytes, ArchiveError>> + use<> {
         let archive = self.clone();
-        let ranges = files.into_iter().flat_map(|file| parts(file.bytes).map(move |range| (file.clone(), range)));
+        let ranges = files
+            .into_iter()
+            .flat_map(|file| parts(file.bytes).map(move |range| (file.clone(), range)));
         in_order(ranges.map(move |(file, range)| {
             let archive = archive.clone();
             async move {
                 let path = file.path().into();
-                let get = || archive.objects.get_range(&path, range.clone()).map_err(|error| missing(error, file.label()));
+                let get = || {
+                    archive
+                        .objects
+                        .get_range(&path, range.clone())
+                        .map_err(|error| missing(error, file.label()))
+                };
                 archive.read("get", get).await
             }
         }))
@@ -268,10 +338,20 @@ impl Archive {
 
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes, ArchiveError> {
         let path = path.into();
-        self.read("get", || self.objects.get(&path).and_then(GetResult::bytes).map_err(|error| missing(error, path.to_string()))).await
+        self.read("get", || {
+            self.objects
+                .get(&path)
+                .and_then(GetResult::bytes)
+                .map_err(|error| missing(error, path.to_string()))
+        })
+        .await
     }
 
-    async fn read<T, F>(&self, operation: &'static str, request: impl Fn() -> F) -> Result<T, ArchiveError>
+    async fn read<T, F>(
+        &self,
+        operation: &'static str,
+        request: impl Fn() -> F,
+    ) -> Result<T, ArchiveError>
     where
         F: Future<Output = Result<T, ArchiveError>>,
     {
@@ -280,8 +360,12 @@ impl Archive {
             count(operation);
             match request().await {
                 Err(ArchiveError::Storage(error)) => {
-                    let has_time = failed.get_or_insert_with(Instant::now).elapsed() < READ_RETRY_MAX;
-                    if !(has_time && (self.is_transient)(&error) && self.has_answered.load(Ordering::Relaxed)) {
+                    let has_time =
+                        failed.get_or_insert_with(Instant::now).elapsed() < READ_RETRY_MAX;
+                    if !(has_time
+                        && (self.is_transient)(&error)
+                        && self.has_answered.load(Ordering::Relaxed))
+                    {
                         return Err(error.into());
                     }
                 }
@@ -297,7 +381,8 @@ impl Archive {
 
 /// The parts of a file of this length.
 pub(crate) fn parts(bytes: u64) -> impl Iterator<Item = Range<u64>> {
-    (0..bytes.div_ceil(PART_BYTES)).map(move |part| part * PART_BYTES..bytes.min((part + 1) * PART_BYTES))
+    (0..bytes.div_ceil(PART_BYTES))
+        .map(move |part| part * PART_BYTES..bytes.min((part + 1) * PART_BYTES))
 }
 
 pub(crate) fn count(operation: &'static str) {
@@ -308,21 +393,32 @@ pub(crate) fn count(operation: &'static str) {
 fn in_order<T: Send + 'static>(
     downloads: impl Iterator<Item = impl Future<Output = Result<T, ArchiveError>> + Send + 'static>,
 ) -> impl Stream<Item = Result<T, ArchiveError>> {
-    let tasks = stream::iter(downloads.map(|download| AbortOnDropHandle::new(tokio::spawn(download))));
+    let tasks =
+        stream::iter(downloads.map(|download| AbortOnDropHandle::new(tokio::spawn(download))));
     tasks.buffered(DOWNLOADS_IN_FLIGHT).map(|joined| joined.map_err(ArchiveError::local)?)
 }
 
 /// Parses an object in the folder of a store. Returns `None` for an object that kvstore did not write.
-fn parse(store: &Arc<str>, folder: &Path, meta: &ObjectMeta) -> Result<Option<Object>, ArchiveError> {
+fn parse(
+    store: &Arc<str>,
+    folder: &Path,
+    meta: &ObjectMeta,
+) -> Result<Option<Object>, ArchiveError> {
     match Object::parse(store, below(folder, meta)) {
-        Parsed::Object(object) => Ok(Some(Object { written: written(meta), bytes: meta.size, ..object })),
+        Parsed::Object(object) => {
+            Ok(Some(Object { written: written(meta), bytes: meta.size, ..object }))
+        }
         Parsed::Unknown => Err(ArchiveError::Newer(meta.location.to_string())),
         Parsed::Foreign => Ok(None),
     }
 }
 
 fn missing(error: object_store::Error, label: String) -> ArchiveError {
-    if matches!(error, object_store::Error::NotFound { .. }) { ArchiveError::Missing(label) } else { error.into() }
+    if matches!(error, object_store::Error::NotFound { .. }) {
+        ArchiveError::Missing(label)
+    } else {
+        error.into()
+    }
 }
 
 fn below<'a>(folder: &Path, meta: &'a ObjectMeta) -> &'a str {

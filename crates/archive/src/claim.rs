@@ -13,7 +13,10 @@ use crate::{
 };
 
 /// Stores a claim on these files and returns its path, or `None` if there are no files.
-pub(crate) async fn write(archive: &Archive, hashes: &BTreeSet<String>) -> Result<Option<String>, ArchiveError> {
+pub(crate) async fn write(
+    archive: &Archive,
+    hashes: &BTreeSet<String>,
+) -> Result<Option<String>, ArchiveError> {
     if hashes.is_empty() {
         return Ok(None);
     }
@@ -24,9 +27,13 @@ pub(crate) async fn write(archive: &Archive, hashes: &BTreeSet<String>) -> Resul
 }
 
 /// Returns the hashes in a claim, or `None` if the object no longer exists or is not an intact claim.
-pub(crate) async fn read(archive: &Archive, path: &str) -> Result<Option<Vec<String>>, ArchiveError> {
+pub(crate) async fn read(
+    archive: &Archive,
+    path: &str,
+) -> Result<Option<Vec<String>>, ArchiveError> {
     match archive.get(path).await {
-        Ok(contents) => Ok((path_of(&contents) == path).then(|| String::from_utf8_lossy(&contents).lines().map(str::to_owned).collect())),
+        Ok(contents) => Ok((path_of(&contents) == path)
+            .then(|| String::from_utf8_lossy(&contents).lines().map(str::to_owned).collect())),
         Err(ArchiveError::Missing(_)) => Ok(None),
         Err(error) => Err(error),
     }

@@ -48,21 +48,30 @@ impl Discard {
         let scan = Scan::read(archive, archive.list().await?).await?;
         let current = Self::from_scan(archive, &scan, self.history).await?;
         if (&current.exclusive, &current.shared) != (&self.exclusive, &self.shared) {
-            let reason = format!("history {} has changed, so a server is still writing to it. Stop that server first", self.history);
+            let reason = format!(
+                "history {} has changed, so a server is still writing to it. Stop that server first",
+                self.history
+            );
             return Err(ArchiveError::Refused(reason));
         }
         for (object, last) in &self.shared {
             store_prefix(archive, object, *last).await?;
         }
         // Deleting the newest records first leaves a shorter history, not a broken one, if the command is interrupted.
-        let mut objects: Vec<_> = self.exclusive.iter().chain(self.shared.iter().map(|(object, _)| object)).collect();
+        let mut objects: Vec<_> =
+            self.exclusive.iter().chain(self.shared.iter().map(|(object, _)| object)).collect();
         objects.sort_by_key(|object| Reverse(object.last.number));
         scan.delete(archive, &objects, Timestamp::ZERO).await
     }
 
-    async fn from_scan(archive: &Archive, scan: &Scan, id: HistoryId) -> Result<Self, ArchiveError> {
+    async fn from_scan(
+        archive: &Archive,
+        scan: &Scan,
+        id: HistoryId,
+    ) -> Result<Self, ArchiveError> {
         let (histories, location) = (histories(&scan.objects), archive.place());
-        let (target, others): (Vec<&History<'_>>, Vec<_>) = histories.iter().partition(|history| history.id() == id);
+        let (target, others): (Vec<&History<'_>>, Vec<_>) =
+            histories.iter().partition(|history| history.id() == id);
         let Some(target) = target.first() else {
             return Err(ArchiveError::Refused(format!(
                 "{location} has no history {id}. Run `kvstore archive status` to list its histories"
@@ -74,16 +83,27 @@ impl Discard {
                  of this history, write any key to that server first, which gives the server a separate history"
             )));
         }
-        let kept: HashSet<_> = others.iter().flat_map(|other| other.objects()).map(ptr::from_ref).collect();
-        let (shared, exclusive): (Vec<_>, Vec<_>) = target.objects().partition(|object| kept.contains(&ptr::from_ref(*object)));
-        let needed_until = |object: &Object| others.iter().map(|other| other.last_of(object).number).max().unwrap_or_default();
+        let kept: HashSet<_> =
+            others.iter().flat_map(|other| other.objects()).map(ptr::from_ref).collect();
+        let (shared, exclusive): (Vec<_>, Vec<_>) =
+            target.objects().partition(|object| kept.contains(&ptr::from_ref(*object)));
+        let needed_until = |object: &Object| {
+            others.iter().map(|other| other.last_of(object).number).max().unwrap_or_default()
+        };
         let shared = shared.into_iter().filter(|object| needed_until(object) < object.last.number);
         let mut missing = Vec::new();
         for other in &others {
-            missing.push(Ancestry { history: Some(other), record: u64::MAX, abandoned: &[] }.lacks(archive, target).await?);
+            missing.push(
+                Ancestry { history: Some(other), record: u64::MAX, abandoned: &[] }
+                    .lacks(archive, target)
+                    .await?,
+            );
         }
-        let first =
-            missing.into_iter().map(|missing| Some(missing?.first)).collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max());
+        let first = missing
+            .into_iter()
+            .map(|missing| Some(missing?.first))
+            .collect::<Option<Vec<_>>>()
+            .and_then(|all| all.into_iter().max());
         Ok(Self {
             history: id,
             revisions: first.map(|first| (first, target.end.position.revision)),
@@ -100,6 +120,8 @@ async fn store_prefix(archive: &Archive, object: &Object, last: u64) -> Result<(
     let mut records = archive.read_log(object).await?;
     records.retain(|record| record.id.number <= last);
     let before = (object.before().unwrap_or_default(), object.lowest());
-    let Some((prefix, contents)) = log_object::encode(&object.store, before, records)? else { return Ok(()) };
+    let Some((prefix, contents)) = log_object::encode(&object.store, before, records)? else {
+        return Ok(());
+    };
     archive.put(prefix.to_string(), contents.into()).await
 }

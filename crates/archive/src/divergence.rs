@@ -42,19 +42,46 @@ pub(crate) struct Ancestry<'a> {
 
 impl Ancestry<'_> {
     /// The writes of `other` that the store lacks, unless an operator deliberately left them behind.
-    pub(crate) async fn lacks(&self, archive: &Archive, other: &History<'_>) -> Result<Option<MissingWrites>, ArchiveError> {
+    pub(crate) async fn lacks(
+        &self,
+        archive: &Archive,
+        other: &History<'_>,
+    ) -> Result<Option<MissingWrites>, ArchiveError> {
         // A history that received uploads after it was left behind still has a running server.
-        if self.abandoned.contains(&other.end.last) && self.history.is_none_or(|own| other.written <= own.parted_from(other)) {
+        if self.abandoned.contains(&other.end.last)
+            && self.history.is_none_or(|own| other.written <= own.parted_from(other))
+        {
             return Ok(None);
         }
-        let (shared, last) = (self.last_shared_revision(archive, other).await?, other.end.position.revision);
-        Ok((last > shared).then(|| MissingWrites { history: other.id(), first: shared.next(), last }))
+        let (shared, last) =
+            (self.last_shared_revision(archive, other).await?, other.end.position.revision);
+        Ok((last > shared).then(|| MissingWrites {
+            history: other.id(),
+            first: shared.next(),
+            last,
+        }))
     }
 
-    async fn last_shared_revision(&self, archive: &Archive, other: &History<'_>) -> Result<Revision, ArchiveError> {
-        let shared_until = |object: &Object| Some(self.history?.last_of(object).number.min(other.last_of(object).number).min(self.record));
-        let shared = other.objects().filter_map(|object| Some((shared_until(object).filter(|last| *last >= object.first())?, object)));
-        let Some((number, object)) = shared.max_by_key(|(number, object)| (*number, *number == object.last.number)) else {
+    async fn last_shared_revision(
+        &self,
+        archive: &Archive,
+        other: &History<'_>,
+    ) -> Result<Revision, ArchiveError> {
+        let shared_until = |object: &Object| {
+            Some(
+                self.history?
+                    .last_of(object)
+                    .number
+                    .min(other.last_of(object).number)
+                    .min(self.record),
+            )
+        };
+        let shared = other.objects().filter_map(|object| {
+            Some((shared_until(object).filter(|last| *last >= object.first())?, object))
+        });
+        let Some((number, object)) =
+            shared.max_by_key(|(number, object)| (*number, *number == object.last.number))
+        else {
             return Ok(Revision(0));
         };
         if number == object.last.number {
@@ -65,8 +92,13 @@ impl Ancestry<'_> {
             Err(error) if error.is_of_one_object() => Vec::new(),
             read => read?,
         };
-        let position = records.iter().find(|record| record.id.number == number).and_then(|record| record.position);
-        Ok(position.map_or(Revision(object.lowest().revision.0.saturating_sub(1)), |position| position.revision))
+        let position = records
+            .iter()
+            .find(|record| record.id.number == number)
+            .and_then(|record| record.position);
+        Ok(position.map_or(Revision(object.lowest().revision.0.saturating_sub(1)), |position| {
+            position.revision
+        }))
     }
 }
 
@@ -84,16 +116,26 @@ pub async fn writes_after(
     let objects = archive.list_merged().await?;
     let histories = histories(&objects);
     let is_archived = objects.iter().any(|object| *object.store == *store);
-    let (record, revision) = match restored.filter(|point| !is_archived && point.abandoned.is_none()) {
-        Some(point) => (point.record, point.position.revision),
-        None => end,
-    };
+    let (record, revision) =
+        match restored.filter(|point| !is_archived && point.abandoned.is_none()) {
+            Some(point) => (point.record, point.position.revision),
+            None => end,
+        };
     // Retention may already have deleted the record itself.
-    let begins_later =
-        |history: &History<'_>| history.objects().next().is_some_and(|first| *first.store == *store && first.after() > record.number);
-    let successor =
-        histories.iter().find(|history| history.contains(record)).or_else(|| histories.iter().find(|history| begins_later(history)));
-    let missing =
-        successor.map(|history| MissingWrites { history: history.id(), first: revision.next(), last: history.end.position.revision });
+    let begins_later = |history: &History<'_>| {
+        history
+            .objects()
+            .next()
+            .is_some_and(|first| *first.store == *store && first.after() > record.number)
+    };
+    let successor = histories
+        .iter()
+        .find(|history| history.contains(record))
+        .or_else(|| histories.iter().find(|history| begins_later(history)));
+    let missing = successor.map(|history| MissingWrites {
+        history: history.id(),
+        first: revision.next(),
+        last: history.end.position.revision,
+    });
     Ok(missing.filter(|missing| missing.last > revision))
 }

@@ -16,7 +16,9 @@ pub enum ArchiveError {
     #[error("{0} holds no archive; name the place that `serve --archive` was given")]
     Empty(String),
     /// An object has a form that this version does not know.
-    #[error("{0} was written by a newer version, or is no part of an archive; use a newer kvstore. Move it only if no kvstore wrote it")]
+    #[error(
+        "{0} was written by a newer version, or is no part of an archive; use a newer kvstore. Move it only if no kvstore wrote it"
+    )]
     Newer(String),
     #[error("{0} is missing")]
     Missing(String),
@@ -43,7 +45,9 @@ impl ArchiveError {
     }
 
     pub(crate) fn unwritable(error: io::Error) -> Self {
-        Self::Local(format!("the data directory can't be written: {error}; what was written so far has been removed"))
+        Self::Local(format!(
+            "the data directory can't be written: {error}; what was written so far has been removed"
+        ))
     }
 
     /// Whether the fault is confined to one object, so that a restore can try another snapshot.

@@ -33,7 +33,9 @@ impl FromStr for HistoryId {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        u64::from_str_radix(text, 16).map(Self).map_err(|_| "a history is named by 16 hex digits, as `kvstore archive status` shows them")
+        u64::from_str_radix(text, 16).map(Self).map_err(
+            |_| "a history is named by 16 hex digits, as `kvstore archive status` shows them",
+        )
     }
 }
 
@@ -78,11 +80,16 @@ pub(crate) fn histories(objects: &[Object]) -> Vec<History<'_>> {
             run.end = object;
         }
     }
-    let parents: BTreeMap<u64, RecordId> = runs.iter().filter_map(|(id, run)| Some((*id, run.parent(&runs)?))).collect();
-    let reaches_end = |parent: &&RecordId| runs.get(&parent.run).is_some_and(|run| parent.number >= run.end.last.number);
-    let continued: HashSet<u64> = parents.values().filter(reaches_end).map(|parent| parent.run).collect();
+    let parents: BTreeMap<u64, RecordId> =
+        runs.iter().filter_map(|(id, run)| Some((*id, run.parent(&runs)?))).collect();
+    let reaches_end = |parent: &&RecordId| {
+        runs.get(&parent.run).is_some_and(|run| parent.number >= run.end.last.number)
+    };
+    let continued: HashSet<u64> =
+        parents.values().filter(reaches_end).map(|parent| parent.run).collect();
     let ends = runs.iter().filter(|(id, _)| !continued.contains(id));
-    let mut histories: Vec<_> = ends.map(|(_, run)| History::ending_with(run, &runs, &parents)).collect();
+    let mut histories: Vec<_> =
+        ends.map(|(_, run)| History::ending_with(run, &runs, &parents)).collect();
     histories.sort_by_key(|history| std::cmp::Reverse((history.written, history.time)));
     histories
 }
@@ -91,36 +98,54 @@ impl Run<'_> {
     /// The record that it goes on from, if the archive has that run.
     fn parent(&self, runs: &BTreeMap<u64, Self>) -> Option<RecordId> {
         let links = self.objects.iter().filter_map(|object| Some((*object, object.before()?)));
-        let links = links.filter(|(_, before)| before.run != self.end.last.run && runs.contains_key(&before.run));
+        let links = links.filter(|(_, before)| {
+            before.run != self.end.last.run && runs.contains_key(&before.run)
+        });
         // The log knows its predecessor; a gap's marker may guess it.
-        let (object, guess) = match links.max_by_key(|(object, before)| (object.is_log(), before.number)) {
-            Some((object, before)) if object.is_log() => return Some(before),
-            Some(link) => link,
-            None => {
-                // The object with the link is lost. What its store wrote before comes before it, so that the loss is seen.
-                let first = self.objects.iter().min_by_key(|object| object.after())?;
-                let written = self.objects.iter().map(|object| object.written).min()?;
-                let ends = runs.values().map(|run| run.end);
-                let earlier = ends.filter(|end| end.store == self.end.store && end.last.number < first.after() && end.written <= written);
-                (*first, earlier.map(|end| end.last).max_by_key(|last| last.number)?)
-            }
-        };
+        let (object, guess) =
+            match links.max_by_key(|(object, before)| (object.is_log(), before.number)) {
+                Some((object, before)) if object.is_log() => return Some(before),
+                Some(link) => link,
+                None => {
+                    // The object with the link is lost. What its store wrote before comes before it, so that the loss is seen.
+                    let first = self.objects.iter().min_by_key(|object| object.after())?;
+                    let written = self.objects.iter().map(|object| object.written).min()?;
+                    let ends = runs.values().map(|run| run.end);
+                    let earlier = ends.filter(|end| {
+                        end.store == self.end.store
+                            && end.last.number < first.after()
+                            && end.written <= written
+                    });
+                    (*first, earlier.map(|end| end.last).max_by_key(|last| last.number)?)
+                }
+            };
         // Data that is older than that record was set back. Taken as its successor, it would hide the moments in between.
-        let is_set_back = runs.get(&guess.run)?.last_write_until(guess.number).is_some_and(|time| object.lowest().stamp < time);
+        let is_set_back = runs
+            .get(&guess.run)?
+            .last_write_until(guess.number)
+            .is_some_and(|time| object.lowest().stamp < time);
         (!is_set_back).then_some(guess)
     }
 
     /// The time of the last write in the objects that end up to this record.
     fn last_write_until(&self, record: u64) -> Option<Timestamp> {
-        let with_writes = self.objects.iter().filter(|object| object.last.number <= record && object.position.revision.0 > 0);
+        let with_writes = self
+            .objects
+            .iter()
+            .filter(|object| object.last.number <= record && object.position.revision.0 > 0);
         with_writes.max_by_key(|object| object.last.number).map(|object| object.position.stamp)
     }
 }
 
 impl<'a> History<'a> {
-    fn ending_with(last: &Run<'a>, runs: &BTreeMap<u64, Run<'a>>, parents: &BTreeMap<u64, RecordId>) -> Self {
-        let ancestors =
-            std::iter::successors(Some(last.end.last), |id| parents.get(&id.run).copied().filter(|parent| parent.number < id.number));
+    fn ending_with(
+        last: &Run<'a>,
+        runs: &BTreeMap<u64, Run<'a>>,
+        parents: &BTreeMap<u64, RecordId>,
+    ) -> Self {
+        let ancestors = std::iter::successors(Some(last.end.last), |id| {
+            parents.get(&id.run).copied().filter(|parent| parent.number < id.number)
+        });
         let taken = last.objects.iter().filter_map(|object| object.taken());
         let mut history = Self {
             end: last.end,
@@ -129,8 +154,13 @@ impl<'a> History<'a> {
             stretches: Vec::new(),
             limits: ancestors.map(|id| (id.run, id.number)).collect(),
         };
-        let of_runs = history.limits.keys().filter_map(|run| runs.get(run)).flat_map(|run| run.objects.iter().copied());
-        let mut objects: Vec<_> = of_runs.filter(|object| history.last_of(object).number >= object.first()).collect();
+        let of_runs = history
+            .limits
+            .keys()
+            .filter_map(|run| runs.get(run))
+            .flat_map(|run| run.objects.iter().copied());
+        let mut objects: Vec<_> =
+            of_runs.filter(|object| history.last_of(object).number >= object.first()).collect();
         objects.sort_by_key(|object| (object.after(), object.last.number, object.taken()));
         history.stretches = history.stretches_of(objects.into_iter());
         history
@@ -138,7 +168,11 @@ impl<'a> History<'a> {
 
     /// The same with some of its objects alone.
     pub(crate) fn retaining(&self, keeps: impl Fn(&Object) -> bool) -> Self {
-        Self { stretches: self.stretches_of(self.objects().filter(|object| keeps(object))), limits: self.limits.clone(), ..*self }
+        Self {
+            stretches: self.stretches_of(self.objects().filter(|object| keeps(object))),
+            limits: self.limits.clone(),
+            ..*self
+        }
     }
 
     fn stretches_of(&self, in_order: impl Iterator<Item = &'a Object>) -> Vec<Stretch<'a>> {
@@ -191,23 +225,34 @@ impl<'a> History<'a> {
 
     /// The snapshots from which the log leads to a record, oldest first.
     pub(crate) fn bases_of(&self, record: u64) -> impl DoubleEndedIterator<Item = &'a Object> {
-        let objects = self.stretch_of(record).into_iter().flat_map(|stretch| stretch.objects.iter().copied());
+        let objects =
+            self.stretch_of(record).into_iter().flat_map(|stretch| stretch.objects.iter().copied());
         objects.filter(move |object| object.is_snapshot() && object.last.number <= record)
     }
 
     /// The records that are missing after the oldest snapshot, each range with whether it is marked as given up.
     pub(crate) fn holes(&self) -> Vec<(RangeInclusive<u64>, bool)> {
         let oldest = self.snapshots().next().map_or(u64::MAX, |oldest| oldest.last.number);
-        let pairs = self.stretches.iter().zip(self.stretches.iter().skip(1)).filter(|(earlier, _)| earlier.last >= oldest);
+        let pairs = self
+            .stretches
+            .iter()
+            .zip(self.stretches.iter().skip(1))
+            .filter(|(earlier, _)| earlier.last >= oldest);
         let marks = |object: &Object, after: u64, last: u64| matches!(object.kind, Kind::Gap { before } if before.number <= after && last <= object.last.number);
         let is_marked = |after, last| self.objects().any(|object| marks(object, after, last));
-        pairs.map(|(earlier, later)| (earlier.last + 1..=later.after, is_marked(earlier.last, later.after))).collect()
+        pairs
+            .map(|(earlier, later)| {
+                (earlier.last + 1..=later.after, is_marked(earlier.last, later.after))
+            })
+            .collect()
     }
 
     /// A sentence for each hole that no marker accounts for.
     pub(crate) fn losses(&self) -> impl Iterator<Item = String> + use<> {
         let unmarked = self.holes().into_iter().filter(|(_, is_marked)| !is_marked);
-        unmarked.map(|(records, _)| format!("records {} to {} are missing from the log", records.start(), records.end()))
+        unmarked.map(|(records, _)| {
+            format!("records {} to {} are missing from the log", records.start(), records.end())
+        })
     }
 
     /// When the first object was written that the other history does not have, by the clock of the storage.
@@ -218,7 +263,8 @@ impl<'a> History<'a> {
 
     /// Whether both were written side by side, and neither has been quiet for a day since.
     pub(crate) fn is_beside(&self, other: &Self) -> bool {
-        let (earlier, later) = if self.written <= other.written { (self, other) } else { (other, self) };
+        let (earlier, later) =
+            if self.written <= other.written { (self, other) } else { (other, self) };
         earlier.written > later.parted_from(earlier) && earlier.written > minus(later.written, DAY)
     }
 
@@ -230,12 +276,16 @@ impl<'a> History<'a> {
 
     /// Whether the other is a store that was restored from this one and served in its place, as when a lost machine boots again.
     fn has_come_back_after(&self, other: &Self) -> bool {
-        let is_restored = other.end.store != self.end.store && other.objects().any(|object| object.store == self.end.store);
+        let is_restored = other.end.store != self.end.store
+            && other.objects().any(|object| object.store == self.end.store);
         let (began, ended) = (other.parted_from(self), other.written);
-        is_restored && !self.objects().any(|object| began < object.written && object.written < ended)
+        is_restored
+            && !self.objects().any(|object| began < object.written && object.written < ended)
     }
 }
 
 pub(crate) fn minus(time: Timestamp, span: Duration) -> Timestamp {
-    Timestamp::from_micros(time.as_micros().saturating_sub(i64::try_from(span.as_micros()).unwrap_or(i64::MAX)))
+    Timestamp::from_micros(
+        time.as_micros().saturating_sub(i64::try_from(span.as_micros()).unwrap_or(i64::MAX)),
+    )
 }

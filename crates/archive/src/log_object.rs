@@ -30,7 +30,9 @@ pub(crate) fn encode(
     (before, mut position): (RecordId, Position),
     records: Vec<LogRecord>,
 ) -> Result<Option<(Object, Vec<u8>)>, ArchiveError> {
-    let mut plain = Vec::with_capacity(records.iter().map(|record| FRAMING_BYTES + record.heads.len() + record.values.len()).sum());
+    let mut plain = Vec::with_capacity(
+        records.iter().map(|record| FRAMING_BYTES + record.heads.len() + record.values.len()).sum(),
+    );
     let (mut last, mut lowest) = (before, None);
     for record in records {
         (last, position) = (record.id, record.position.unwrap_or(position));
@@ -45,7 +47,8 @@ pub(crate) fn encode(
     let mut contents = vec![0; FRAMING_BYTES + zstd_safe::compress_bound(plain.len())];
     let (format, frame) = contents.split_at_mut(FORMAT.len());
     format.copy_from_slice(FORMAT);
-    let length = zstd_safe::compress(frame, &plain, LEVEL).map_err(|code| ArchiveError::local(zstd_safe::get_error_name(code)))?;
+    let length = zstd_safe::compress(frame, &plain, LEVEL)
+        .map_err(|code| ArchiveError::local(zstd_safe::get_error_name(code)))?;
     contents.truncate(FORMAT.len() + length);
     let object = Object::new(store, Kind::Log { before, lowest }, last, position);
     let sealed = seal(&object, contents);
@@ -54,13 +57,19 @@ pub(crate) fn encode(
 
 /// All records of an object, each with its position.
 pub(crate) fn decode(object: &Object, sealed: &[u8]) -> Result<Vec<LogRecord>, ArchiveError> {
-    let frame = unseal(object, sealed)?.strip_prefix(FORMAT).ok_or_else(|| ArchiveError::Newer(object.to_string()))?;
-    let length = zstd_safe::get_frame_content_size(frame).ok().flatten().and_then(|length| usize::try_from(length).ok());
+    let frame = unseal(object, sealed)?
+        .strip_prefix(FORMAT)
+        .ok_or_else(|| ArchiveError::Newer(object.to_string()))?;
+    let length = zstd_safe::get_frame_content_size(frame)
+        .ok()
+        .flatten()
+        .and_then(|length| usize::try_from(length).ok());
     let mut plain = Vec::new();
     if length.is_none_or(|length| plain.try_reserve_exact(length).is_err()) {
         return Err(ArchiveError::damaged(object, &"its length can't be"));
     }
-    zstd_safe::decompress(&mut plain, frame).map_err(|code| ArchiveError::damaged(object, &zstd_safe::get_error_name(code)))?;
+    zstd_safe::decompress(&mut plain, frame)
+        .map_err(|code| ArchiveError::damaged(object, &zstd_safe::get_error_name(code)))?;
     records(object, &plain.into()).map_err(|error| ArchiveError::damaged(object, &error))
 }
 
@@ -68,8 +77,10 @@ fn records(object: &Object, plain: &Bytes) -> Result<Vec<LogRecord>, DecodeError
     let mut rest = &plain[..];
     let mut records = Vec::new();
     for number in object.first()..=object.last.number {
-        let position = Some(Position { revision: Revision(rest.take_varint()?), stamp: rest.take_time()? });
-        let (heads, values) = (plain.slice_ref(rest.take_bytes()?), plain.slice_ref(rest.take_bytes()?));
+        let position =
+            Some(Position { revision: Revision(rest.take_varint()?), stamp: rest.take_time()? });
+        let (heads, values) =
+            (plain.slice_ref(rest.take_bytes()?), plain.slice_ref(rest.take_bytes()?));
         records.push(LogRecord { id: RecordId { number, ..object.last }, position, heads, values });
     }
     if rest.is_empty() { Ok(records) } else { Err(DecodeError::TrailingBytes) }
@@ -83,24 +94,47 @@ mod tests {
 
     #[test]
     fn records_come_back_and_each_flipped_byte_or_other_name_is_found() {
-        let at = |revision, micros| Position { revision: Revision(revision), stamp: Timestamp::from_micros(micros) };
+        let at = |revision, micros| Position {
+            revision: Revision(revision),
+            stamp: Timestamp::from_micros(micros),
+        };
         let record = |number, position, heads: &'static [u8]| LogRecord {
             id: RecordId { number, run: 9 },
             position,
             heads: heads.into(),
             values: heads.repeat(3).into(),
         };
-        let records = vec![record(5, None, b""), record(6, Some(at(8, 20)), b"clock set back"), record(7, Some(at(9, 25)), b"h")];
+        let records = vec![
+            record(5, None, b""),
+            record(6, Some(at(8, 20)), b"clock set back"),
+            record(7, Some(at(9, 25)), b"h"),
+        ];
         let before = RecordId { number: 4, run: 3 };
-        let (object, sealed) = encode(&"s".into(), (before, at(7, 30)), records.clone()).unwrap().unwrap();
-        assert_eq!((object.kind, object.position), (Kind::Log { before, lowest: at(7, 20) }, at(9, 25)));
-        assert_eq!(decode(&object, &sealed).unwrap(), [&[record(5, Some(at(7, 30)), b"")], &records[1..]].concat());
+        let (object, sealed) =
+            encode(&"s".into(), (before, at(7, 30)), records.clone()).unwrap().unwrap();
+        assert_eq!(
+            (object.kind, object.position),
+            (Kind::Log { before, lowest: at(7, 20) }, at(9, 25))
+        );
+        assert_eq!(
+            decode(&object, &sealed).unwrap(),
+            [&[record(5, Some(at(7, 30)), b"")], &records[1..]].concat()
+        );
         for place in 0..sealed.len() {
             let mut flipped = sealed.clone();
             flipped[place] ^= 1;
-            assert!(matches!(decode(&object, &flipped), Err(ArchiveError::Damaged { .. })), "byte {place}");
+            assert!(
+                matches!(decode(&object, &flipped), Err(ArchiveError::Damaged { .. })),
+                "byte {place}"
+            );
         }
-        assert!(decode(&Object { last: RecordId { number: 7, run: 8 }, ..object.clone() }, &sealed).is_err());
-        assert!(matches!(decode(&object, &seal(&object, b"kvsarc 2".into())), Err(ArchiveError::Newer(_))));
+        assert!(
+            decode(&Object { last: RecordId { number: 7, run: 8 }, ..object.clone() }, &sealed)
+                .is_err()
+        );
+        assert!(matches!(
+            decode(&object, &seal(&object, b"kvsarc 2".into())),
+            Err(ArchiveError::Newer(_))
+        ));
     }
 }

@@ -19,7 +19,8 @@ pub(crate) fn push_merging(objects: &mut Vec<Object>, next: Object) {
         if let Kind::Log { lowest, .. } = &mut merged.kind {
             lowest.stamp = lowest.stamp.min(last.lowest().stamp);
         }
-        (merged.last, merged.position, merged.written) = (last.last, last.position, merged.written.max(last.written));
+        (merged.last, merged.position, merged.written) =
+            (last.last, last.position, merged.written.max(last.written));
         (merged.bytes, merged.count) = (merged.bytes + last.bytes, merged.count + 1);
         *last = next;
     } else {
@@ -28,5 +29,8 @@ pub(crate) fn push_merging(objects: &mut Vec<Object>, next: Object) {
 }
 
 fn follows(later: &Object, earlier: &Object) -> bool {
-    later.is_log() && earlier.is_log() && later.before() == Some(earlier.last) && later.last.run == earlier.last.run
+    later.is_log()
+        && earlier.is_log()
+        && later.before() == Some(earlier.last)
+        && later.last.run == earlier.last.run
 }

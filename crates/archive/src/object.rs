@@ -61,21 +61,36 @@ pub(crate) enum Parsed {
 
 impl Object {
     pub(crate) fn new(store: &Arc<str>, kind: Kind, last: RecordId, position: Position) -> Self {
-        Self { store: Arc::clone(store), kind, last, position, written: Timestamp::ZERO, bytes: 0, count: 1 }
+        Self {
+            store: Arc::clone(store),
+            kind,
+            last,
+            position,
+            written: Timestamp::ZERO,
+            bytes: 0,
+            count: 1,
+        }
     }
 
     /// Reads a path below the folder of a store.
     pub(crate) fn parse(store: &Arc<str>, path: &str) -> Parsed {
         let Some((folder, name)) = path.split_once('/') else { return Parsed::Foreign };
         match fields(store, folder, name) {
-            Some(object) if object.to_string() == format!("{store}/{path}") && object.is_sound() => Parsed::Object(object),
-            _ if name.bytes().take_while(u8::is_ascii_digit).count() == FIRST_DIGITS => Parsed::Unknown,
+            Some(object)
+                if object.to_string() == format!("{store}/{path}") && object.is_sound() =>
+            {
+                Parsed::Object(object)
+            }
+            _ if name.bytes().take_while(u8::is_ascii_digit).count() == FIRST_DIGITS => {
+                Parsed::Unknown
+            }
             _ => Parsed::Foreign,
         }
     }
 
     fn is_sound(&self) -> bool {
-        self.last.number < u64::MAX && self.before().is_none_or(|before| before.number < self.last.number)
+        self.last.number < u64::MAX
+            && self.before().is_none_or(|before| before.number < self.last.number)
     }
 
     /// The record that it goes on from.
@@ -106,7 +121,9 @@ impl Object {
 
     /// Whether it shows that the archive has come up to this record.
     pub(crate) const fn has(&self, record: RecordId) -> bool {
-        self.last.run == record.run && self.first() <= record.number && record.number <= self.last.number
+        self.last.run == record.run
+            && self.first() <= record.number
+            && record.number <= self.last.number
     }
 
     pub(crate) const fn is_log(&self) -> bool {
@@ -128,30 +145,54 @@ impl fmt::Display for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (store, RecordId { number, run }) = (&self.store, self.last);
         let micros = |time: Timestamp| time.as_micros().cast_unsigned();
-        let text = |position: Position| format!("{}-{}", position.revision.0, micros(position.stamp));
-        let range = |before: RecordId| format!("{:020}-{number}-{run:016x}-{:016x}-{}", before.number + 1, before.run, text(self.position));
+        let text =
+            |position: Position| format!("{}-{}", position.revision.0, micros(position.stamp));
+        let range = |before: RecordId| {
+            format!(
+                "{:020}-{number}-{run:016x}-{:016x}-{}",
+                before.number + 1,
+                before.run,
+                text(self.position)
+            )
+        };
         match self.kind {
-            Kind::Log { before, lowest } => write!(f, "{store}/{LOG}/{}-{}", range(before), text(lowest)),
+            Kind::Log { before, lowest } => {
+                write!(f, "{store}/{LOG}/{}-{}", range(before), text(lowest))
+            }
             Kind::Gap { before } => write!(f, "{store}/{GAPS}/{}", range(before)),
-            Kind::Snapshot { taken } => write!(f, "{store}/{SNAPSHOTS}/{number:020}-{run:016x}-{}-{}", text(self.position), micros(taken)),
+            Kind::Snapshot { taken } => write!(
+                f,
+                "{store}/{SNAPSHOTS}/{number:020}-{run:016x}-{}-{}",
+                text(self.position),
+                micros(taken)
+            ),
         }
     }
 }
 
 fn fields(store: &Arc<str>, folder: &str, name: &str) -> Option<Object> {
-    let id = |number: &str, run: &str| Some(RecordId { number: number.parse().ok()?, run: u64::from_str_radix(run, 16).ok()? });
-    let before = |first: &str, run: &str| id(first, run).and_then(|id| Some(RecordId { number: id.number.checked_sub(1)?, ..id }));
-    let time = |micros: &str| Some(Timestamp::from_micros(micros.parse::<u64>().ok()?.cast_signed()));
-    let position = |revision: &str, stamp: &str| Some(Position { revision: Revision(revision.parse().ok()?), stamp: time(stamp)? });
+    let id = |number: &str, run: &str| {
+        Some(RecordId { number: number.parse().ok()?, run: u64::from_str_radix(run, 16).ok()? })
+    };
+    let before = |first: &str, run: &str| {
+        id(first, run).and_then(|id| Some(RecordId { number: id.number.checked_sub(1)?, ..id }))
+    };
+    let time =
+        |micros: &str| Some(Timestamp::from_micros(micros.parse::<u64>().ok()?.cast_signed()));
+    let position = |revision: &str, stamp: &str| {
+        Some(Position { revision: Revision(revision.parse().ok()?), stamp: time(stamp)? })
+    };
     let (kind, last, position) = match (folder, &name.split('-').collect::<Vec<_>>()[..]) {
         (LOG, [first, last, run, run_before, revision, stamp, lowest, earliest]) => (
             Kind::Log { before: before(first, run_before)?, lowest: position(lowest, earliest)? },
             id(last, run)?,
             position(revision, stamp)?,
         ),
-        (GAPS, [first, last, run, run_before, revision, stamp]) => {
-            (Kind::Gap { before: before(first, run_before)? }, id(last, run)?, position(revision, stamp)?)
-        }
+        (GAPS, [first, last, run, run_before, revision, stamp]) => (
+            Kind::Gap { before: before(first, run_before)? },
+            id(last, run)?,
+            position(revision, stamp)?,
+        ),
         (SNAPSHOTS, [last, run, revision, stamp, taken]) => {
             (Kind::Snapshot { taken: time(taken)? }, id(last, run)?, position(revision, stamp)?)
         }
@@ -179,12 +220,25 @@ mod tests {
     fn a_name_is_read_as_it_was_written_and_nothing_like_it_is_passed_over() {
         let store: Arc<str> = "cluster-0000001f".into();
         let position = Position { revision: Revision(u64::MAX), stamp: Timestamp::from_micros(-1) };
-        let (before, last) = (RecordId { number: 0, run: 0 }, RecordId { number: 7, run: u64::MAX });
-        for kind in [Kind::Log { before, lowest: position }, Kind::Gap { before }, Kind::Snapshot { taken: Timestamp::from_micros(5) }] {
+        let (before, last) =
+            (RecordId { number: 0, run: 0 }, RecordId { number: 7, run: u64::MAX });
+        for kind in [
+            Kind::Log { before, lowest: position },
+            Kind::Gap { before },
+            Kind::Snapshot { taken: Timestamp::from_micros(5) },
+        ] {
             let object = Object::new(&store, kind, last, position);
             let path = object.to_string().split_off(store.len() + 1);
-            assert!(matches!(Object::parse(&store, &path), Parsed::Object(read) if read == object), "{path}");
-            for other in [format!("{path}-1"), format!("{path} (copy)"), path.replace("-ffff", "-FFFF"), format!("new{path}")] {
+            assert!(
+                matches!(Object::parse(&store, &path), Parsed::Object(read) if read == object),
+                "{path}"
+            );
+            for other in [
+                format!("{path}-1"),
+                format!("{path} (copy)"),
+                path.replace("-ffff", "-FFFF"),
+                format!("new{path}"),
+            ] {
                 assert!(matches!(Object::parse(&store, &other), Parsed::Unknown), "{other}");
             }
         }

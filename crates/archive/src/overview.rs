@@ -38,7 +38,8 @@ pub struct HistoryOverview {
 pub async fn overview(archive: &Archive) -> Result<Vec<HistoryOverview>, ArchiveError> {
     let scan = Scan::read(archive, archive.list().await?).await?;
     let histories = histories(&scan.objects);
-    let (newest, others) = histories.split_first().ok_or_else(|| ArchiveError::Empty(archive.place().to_owned()))?;
+    let (newest, others) =
+        histories.split_first().ok_or_else(|| ArchiveError::Empty(archive.place().to_owned()))?;
     let has_default = !others.iter().any(|other| newest.is_rival_of(other));
     let overviews = histories.iter().map(|history| {
         let restorable = scan.restorable(history);
@@ -48,7 +49,9 @@ pub async fn overview(archive: &Archive) -> Result<Vec<HistoryOverview>, Archive
             is_default: has_default && history.id() == newest.id(),
             last_upload: history.written,
             snapshots: history.snapshots().count(),
-            is_end_restorable: restorable.last().is_some_and(|span| span.to.revision == history.end.position.revision),
+            is_end_restorable: restorable
+                .last()
+                .is_some_and(|span| span.to.revision == history.end.position.revision),
             restorable,
             loss: scan.loss(history),
         }

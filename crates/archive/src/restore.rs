@@ -72,22 +72,41 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
         let histories = histories(&objects);
         let target = match find(archive, &histories, wanted, now).await {
             // A listing is not of one moment: a server may have added or deleted objects meanwhile.
-            Err(ArchiveError::Incomplete(_) | ArchiveError::Missing(_)) if !std::mem::replace(&mut is_confirmed, true) => continue,
+            Err(ArchiveError::Incomplete(_) | ArchiveError::Missing(_))
+                if !std::mem::replace(&mut is_confirmed, true) =>
+            {
+                continue;
+            }
             found => found?,
         };
         let is_as_far = target.history.contains(*first_target.get_or_insert(target.record));
         let Some(route) = route(&target, &avoided).filter(|_| is_as_far) else { break };
         let missing = missing_writes(archive, &objects, &histories, target.history).await?;
         let mut opened = sink.take().map_or_else(&mut open, Ok)?;
-        match download(archive, &route, &faults, &mut opened, progress).await.map_err(|failure| *failure) {
+        match download(archive, &route, &faults, &mut opened, progress)
+            .await
+            .map_err(|failure| *failure)
+        {
             Ok((files, bytes)) => {
                 let (history, point) = (target.history.id(), restore_point(&target, &objects));
                 let records = target.record.number - route.snapshot.last.number;
-                return Ok(Restored { sink: opened, history, point, missing, files, records, bytes, faults: texts(&faults) });
+                return Ok(Restored {
+                    sink: opened,
+                    history,
+                    point,
+                    missing,
+                    files,
+                    records,
+                    bytes,
+                    faults: texts(&faults),
+                });
             }
             Err((error, object)) if error.is_of_one_object() => {
                 if let Kind::Log { lowest, .. } = object.kind {
-                    advice = format!(" `--at {}` restores what came before.", lowest.revision.0.saturating_sub(1));
+                    advice = format!(
+                        " `--at {}` restores what came before.",
+                        lowest.revision.0.saturating_sub(1)
+                    );
                 }
                 avoided.insert(object.to_string());
                 faults.push(error);
@@ -97,14 +116,26 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
         }
     }
     let faults = texts(&faults);
-    let (place, faults) = (archive.place(), if faults.is_empty() { "its objects do not fit together".into() } else { faults.join("; ") });
-    Err(ArchiveError::Incomplete(format!("{place} can't be restored: {faults}.{advice} `kvstore check {place}` finds all damage")).into())
+    let (place, faults) = (
+        archive.place(),
+        if faults.is_empty() {
+            "its objects do not fit together".into()
+        } else {
+            faults.join("; ")
+        },
+    );
+    Err(ArchiveError::Incomplete(format!(
+        "{place} can't be restored: {faults}.{advice} `kvstore check {place}` finds all damage"
+    ))
+    .into())
 }
 
 fn restore_point(target: &Target<'_>, objects: &[Object]) -> RestorePoint {
     let mut point = RestorePoint::default();
-    (point.store, point.record, point.position) = (target.object.store.to_string(), target.record, target.position);
-    point.highest_revision = objects.iter().map(|object| object.position.revision).max().unwrap_or_default();
+    (point.store, point.record, point.position) =
+        (target.object.store.to_string(), target.record, target.position);
+    point.highest_revision =
+        objects.iter().map(|object| object.position.revision).max().unwrap_or_default();
     point.abandoned = Some(target.history.end.last).filter(|end| *end != target.record);
     point
 }
@@ -119,7 +150,8 @@ async fn missing_writes(
     if histories.len() > 1 {
         let snapshots = objects.iter().filter(|object| object.is_snapshot()).cloned().collect();
         let abandoned: Vec<_> = Scan::read(archive, snapshots).await?.abandoned().collect();
-        let ancestry = Ancestry { history: Some(restored), record: u64::MAX, abandoned: &abandoned };
+        let ancestry =
+            Ancestry { history: Some(restored), record: u64::MAX, abandoned: &abandoned };
         for other in histories.iter().filter(|other| other.id() != restored.id()) {
             missing.extend(ancestry.lacks(archive, other).await?);
         }
@@ -133,7 +165,12 @@ fn texts(faults: &[ArchiveError]) -> Vec<String> {
     texts
 }
 
-async fn find<'a>(archive: &Archive, histories: &'a [History<'a>], wanted: Wanted, now: Timestamp) -> Result<Target<'a>, ArchiveError> {
+async fn find<'a>(
+    archive: &Archive,
+    histories: &'a [History<'a>],
+    wanted: Wanted,
+    now: Timestamp,
+) -> Result<Target<'a>, ArchiveError> {
     if histories.is_empty() {
         return Err(ArchiveError::Empty(archive.place().to_owned()));
     }
@@ -142,10 +179,14 @@ async fn find<'a>(archive: &Archive, histories: &'a [History<'a>], wanted: Wante
         && histories.iter().all(|history| time > history.time.max(now))
     {
         let (time, now) = (time_text(time), time_text(now));
-        return Err(ArchiveError::Refused(format!("{time} is in the future: it is {now} now. Without --at the newest state is restored")));
+        return Err(ArchiveError::Refused(format!(
+            "{time} is in the future: it is {now} now. Without --at the newest state is restored"
+        )));
     }
     let unix_time = wanted.at.and_then(|at| at.as_unix_time(now));
-    let refuse = |obstacle: &Obstacle<'_>| refusal(archive.place(), histories, (wanted, unix_time), obstacle);
+    let refuse = |obstacle: &Obstacle<'_>| {
+        refusal(archive.place(), histories, (wanted, unix_time), obstacle)
+    };
     // In a directory, a clock that was far ahead has dated the objects too.
     if let ([newest, other, ..], None) = (histories, wanted.history)
         && minus(newest.written, DAY) > now
@@ -155,13 +196,19 @@ async fn find<'a>(archive: &Archive, histories: &'a [History<'a>], wanted: Wante
     let mut positions = Positions::new();
     loop {
         match select(histories, wanted, &positions) {
-            Ok(target) if unix_time.is_some() && wanted.at.is_some_and(|at| at.is_far_after(target.position)) => {
+            Ok(target)
+                if unix_time.is_some()
+                    && wanted.at.is_some_and(|at| at.is_far_after(target.position)) =>
+            {
                 return Err(refuse(&Obstacle::SkippedRevision));
             }
             Ok(target) => return Ok(target),
             Err(Obstacle::Unread(object)) => {
                 let records = archive.read_log(object).await?;
-                positions.insert(object.to_string(), records.iter().filter_map(|record| record.position).collect());
+                positions.insert(
+                    object.to_string(),
+                    records.iter().filter_map(|record| record.position).collect(),
+                );
             }
             Err(obstacle) => return Err(refuse(&obstacle)),
         }
@@ -179,27 +226,44 @@ fn refusal(
     let choose = "choose one with --history";
     let what = match obstacle {
         Obstacle::Unread(object) => format!("{object} was not read"),
-        Obstacle::UnknownHistory => format!("{place} has no such history; one gets a new name at each start of its server"),
+        Obstacle::UnknownHistory => {
+            format!("{place} has no such history; one gets a new name at each start of its server")
+        }
         Obstacle::SideBySide(one, other) => {
-            format!("{place} has the histories {one} and {other}, and either may be the newer one; {choose}")
+            format!(
+                "{place} has the histories {one} and {other}, and either may be the newer one; {choose}"
+            )
         }
         Obstacle::BetweenBranches(newer, older) => {
-            format!("{at} lies between two branches: history {newer} is the newer one, and {older} has other writes up to then; {choose}")
+            format!(
+                "{at} lies between two branches: history {newer} is the newer one, and {older} has other writes up to then; {choose}"
+            )
         }
         Obstacle::BeforeFirstSnapshot => format!("{at} is before the first snapshot in {place}"),
         Obstacle::AfterLastRevision => format!("{at} is after the last one in {place}"),
         Obstacle::SkippedRevision => format!("{at} was skipped by the store in {place}"),
         Obstacle::InGap => {
-            format!("{place} has a gap before {at}: the server's log did not reach back to the archive's end; choose a moment with --at")
+            format!(
+                "{place} has a gap before {at}: the server's log did not reach back to the archive's end; choose a moment with --at"
+            )
         }
         Obstacle::Lost(first, last) => {
-            format!("records {first} to {last} are missing from the log in {place}, before {at}; choose a moment with --at")
+            format!(
+                "records {first} to {last} are missing from the log in {place}, before {at}; choose a moment with --at"
+            )
         }
-        Obstacle::NoSnapshot => format!("no snapshot leads to the newest log in {place}: it was never finished, or was deleted"),
+        Obstacle::NoSnapshot => format!(
+            "no snapshot leads to the newest log in {place}: it was never finished, or was deleted"
+        ),
     };
     let spans: Vec<_> = histories.iter().flat_map(spans).map(|span| span.to_string()).collect();
-    let advice = unix_time.map(|time| format!(". If that number is a Unix time, give --at {}", time_text(time))).unwrap_or_default();
-    let text = format!("{what}{advice}. Restorable: {}", if spans.is_empty() { "nothing".into() } else { spans.join("; ") });
+    let advice = unix_time
+        .map(|time| format!(". If that number is a Unix time, give --at {}", time_text(time)))
+        .unwrap_or_default();
+    let text = format!(
+        "{what}{advice}. Restorable: {}",
+        if spans.is_empty() { "nothing".into() } else { spans.join("; ") }
+    );
     match obstacle {
         Obstacle::Lost(..) | Obstacle::NoSnapshot => ArchiveError::Incomplete(text),
         Obstacle::InGap if wanted.at.is_none() => ArchiveError::Incomplete(text),
@@ -221,13 +285,18 @@ async fn download(
         list.files.iter().try_for_each(|file| stored.verify(file))?;
         // Snapshots share files: a damaged one is not waited for again.
         let known = faults.iter().find_map(|fault| match fault {
-            ArchiveError::Damaged { object, reason } if list.files.iter().any(|file| file.label() == *object) => Some((object, reason)),
+            ArchiveError::Damaged { object, reason }
+                if list.files.iter().any(|file| file.label() == *object) =>
+            {
+                Some((object, reason))
+            }
             _ => None,
         });
         known.map_or(Ok(list.files), |(object, reason)| Err(ArchiveError::damaged(object, reason)))
     };
     let files = files.await.map_err(|error| failed(error, snapshot))?;
-    let bytes_expected = files.iter().map(|file| file.bytes).chain(log.iter().map(|(object, _)| object.bytes)).sum();
+    let bytes_expected =
+        files.iter().map(|file| file.bytes).chain(log.iter().map(|(object, _)| object.bytes)).sum();
     let mut bytes = 0;
     let mut advance = |more: u64| {
         bytes += more;
@@ -236,14 +305,25 @@ async fn download(
     let dir = sink.begin().map_err(|error| failed(ArchiveError::unwritable(error), snapshot))?;
     let mut downloads = pin!(archive.read_files(files.clone()));
     for file in &files {
-        write_file(&dir, file, downloads.as_mut(), &mut advance).await.map_err(|error| failed(error, snapshot))?;
+        write_file(&dir, file, downloads.as_mut(), &mut advance)
+            .await
+            .map_err(|error| failed(error, snapshot))?;
     }
-    let (mut reached, mut downloads) =
-        (snapshot.last.number, pin!(archive.read_logs(log.iter().map(|(object, _)| (*object).clone()).collect())));
+    let (mut reached, mut downloads) = (
+        snapshot.last.number,
+        pin!(archive.read_logs(log.iter().map(|(object, _)| (*object).clone()).collect())),
+    );
     for (object, last) in log {
-        let records = downloads.next().await.transpose().map_err(|error| failed(error, object))?.unwrap_or_default();
-        let mut new = records.iter().filter(|record| (reached + 1..=*last).contains(&record.id.number));
-        new.try_for_each(|record| sink.append(record)).map_err(|error| failed(ArchiveError::unwritable(error), object))?;
+        let records = downloads
+            .next()
+            .await
+            .transpose()
+            .map_err(|error| failed(error, object))?
+            .unwrap_or_default();
+        let mut new =
+            records.iter().filter(|record| (reached + 1..=*last).contains(&record.id.number));
+        new.try_for_each(|record| sink.append(record))
+            .map_err(|error| failed(ArchiveError::unwritable(error), object))?;
         reached = *last;
         advance(object.bytes);
     }
@@ -283,5 +363,11 @@ pub(crate) async fn receive(
         }
     }
     let is_sound = hasher.finalize().to_hex().as_str() == file.blake3;
-    fault.or_else(|| (!is_sound).then(|| ArchiveError::damaged(&file.label(), &"its contents do not have that BLAKE3"))).map_or(Ok(()), Err)
+    fault
+        .or_else(|| {
+            (!is_sound).then(|| {
+                ArchiveError::damaged(&file.label(), &"its contents do not have that BLAKE3")
+            })
+        })
+        .map_or(Ok(()), Err)
 }

@@ -29,35 +29,49 @@ pub(crate) struct Keeper<'a> {
 /// The objects that may be deleted, in the order in which to do that: lists first, the oldest first. The caller must have verified
 /// that the archive has no writes that this server lacks, because all other histories expire with the window.
 pub(crate) fn expired<'a>(histories: &[History<'a>], keeper: &Keeper<'_>) -> Vec<&'a Object> {
-    let Some(own) = histories.iter().find(|history| history.contains(keeper.record)) else { return Vec::new() };
-    let is_old = |written, time, age| written < minus(own.written, age) && time < minus(keeper.now, age);
+    let Some(own) = histories.iter().find(|history| history.contains(keeper.record)) else {
+        return Vec::new();
+    };
+    let is_old =
+        |written, time, age| written < minus(own.written, age) && time < minus(keeper.now, age);
     // Of each history, the record from which on it is kept.
     let mut kept_from: Vec<u64> = histories
         .iter()
         .map(|history| {
-            let is_ours = history.is_related_to(own) || keeper.stores.iter().any(|store| **store == *history.end.store);
+            let is_ours = history.is_related_to(own)
+                || keeper.stores.iter().any(|store| **store == *history.end.store);
             // A quiet history was served until this one began.
             let served_until = history.written.max(own.parted_from(history));
             if !is_ours {
                 0
-            } else if !history.contains(keeper.record) && is_old(served_until, history.time, keeper.keep.max(DAY)) {
+            } else if !history.contains(keeper.record)
+                && is_old(served_until, history.time, keeper.keep.max(DAY))
+            {
                 u64::MAX
             } else {
-                let mut bases = history.snapshots().rev().filter(|snapshot| (keeper.is_whole)(snapshot)).skip(SNAPSHOTS_KEPT_MIN - 1);
-                bases.find(|base| is_old(base.written, base.position.stamp, keeper.keep)).map_or(0, |base| base.last.number)
+                let mut bases = history
+                    .snapshots()
+                    .rev()
+                    .filter(|snapshot| (keeper.is_whole)(snapshot))
+                    .skip(SNAPSHOTS_KEPT_MIN - 1);
+                bases
+                    .find(|base| is_old(base.written, base.position.stamp, keeper.keep))
+                    .map_or(0, |base| base.last.number)
             }
         })
         .collect();
     let kept = loop {
-        let kept = histories
-            .iter()
-            .zip(&kept_from)
-            .flat_map(|(history, from)| history.objects().filter(|object| is_needed(history, object, *from)));
+        let kept = histories.iter().zip(&kept_from).flat_map(|(history, from)| {
+            history.objects().filter(|object| is_needed(history, object, *from))
+        });
         let kept: HashSet<_> = kept.map(ptr::from_ref).collect();
         // A snapshot that stays for one history must not be followed by a hole in another.
         let before = kept_from.clone();
-        for (history, from) in histories.iter().zip(&mut kept_from).filter(|(_, from)| **from < u64::MAX) {
-            let oldest = history.snapshots().find(|snapshot| kept.contains(&ptr::from_ref(*snapshot)));
+        for (history, from) in
+            histories.iter().zip(&mut kept_from).filter(|(_, from)| **from < u64::MAX)
+        {
+            let oldest =
+                history.snapshots().find(|snapshot| kept.contains(&ptr::from_ref(*snapshot)));
             *from = oldest.map_or(*from, |oldest| oldest.last.number.min(*from));
         }
         if before == kept_from {
@@ -65,7 +79,11 @@ pub(crate) fn expired<'a>(histories: &[History<'a>], keeper: &Keeper<'_>) -> Vec
         }
     };
     let mut seen = kept;
-    let mut expired: Vec<_> = histories.iter().flat_map(History::objects).filter(|object| seen.insert(ptr::from_ref(*object))).collect();
+    let mut expired: Vec<_> = histories
+        .iter()
+        .flat_map(History::objects)
+        .filter(|object| seen.insert(ptr::from_ref(*object)))
+        .collect();
     expired.sort_by_key(|object| (!object.is_snapshot(), object.last.number));
     expired
 }

@@ -25,7 +25,10 @@ pub(crate) struct Scan {
 
 impl Scan {
     /// Lists the files last, because a snapshot's files are uploaded before its manifest.
-    pub(crate) async fn read(archive: &Archive, objects: Vec<Object>) -> Result<Self, ArchiveError> {
+    pub(crate) async fn read(
+        archive: &Archive,
+        objects: Vec<Object>,
+    ) -> Result<Self, ArchiveError> {
         let mut manifests = HashMap::new();
         for snapshot in objects.iter().filter(|object| object.is_snapshot()) {
             let manifest = match archive.read_list(snapshot).await {
@@ -44,14 +47,21 @@ impl Scan {
     /// Explains why a snapshot cannot be restored. Returns `None` for a usable snapshot and for any other kind of object.
     pub(crate) fn defect(&self, snapshot: &Object) -> Option<String> {
         match self.manifests.get(&snapshot.is_snapshot().then(|| snapshot.to_string())?)? {
-            Ok(manifest) => manifest.files.iter().find_map(|file| self.files.verify(file).err()).map(|error| error.to_string()),
+            Ok(manifest) => manifest
+                .files
+                .iter()
+                .find_map(|file| self.files.verify(file).err())
+                .map(|error| error.to_string()),
             Err(error) => Some(error.clone()),
         }
     }
 
     /// Describes the first object that is missing from a history.
     pub(crate) fn loss(&self, history: &History<'_>) -> Option<String> {
-        history.losses().next().or_else(|| history.snapshots().find_map(|snapshot| self.defect(snapshot)))
+        history
+            .losses()
+            .next()
+            .or_else(|| history.snapshots().find_map(|snapshot| self.defect(snapshot)))
     }
 
     /// The ranges of a history that can be restored from its usable snapshots, oldest first.
@@ -66,14 +76,36 @@ impl Scan {
 
     /// Deletes objects in their order, followed by the files that only they referred to. Also deletes the unused files of all claims that
     /// were written before `claimed_before`. Returns the number of deleted objects.
-    pub(crate) async fn delete(&self, archive: &Archive, objects: &[&Object], claimed_before: Timestamp) -> Result<usize, ArchiveError> {
-        let (snapshots, log): (Vec<&Object>, Vec<&Object>) = objects.iter().partition(|object| object.is_snapshot());
+    pub(crate) async fn delete(
+        &self,
+        archive: &Archive,
+        objects: &[&Object],
+        claimed_before: Timestamp,
+    ) -> Result<usize, ArchiveError> {
+        let (snapshots, log): (Vec<&Object>, Vec<&Object>) =
+            objects.iter().partition(|object| object.is_snapshot());
         let deleted: HashSet<_> = snapshots.iter().map(ToString::to_string).collect();
-        let kept: Vec<_> = self.manifests.iter().filter(|(path, _)| !deleted.contains(*path)).map(|(_, manifest)| manifest).collect();
-        let used: HashSet<_> = kept.iter().copied().flatten().flat_map(|manifest| &manifest.files).map(|file| &file.blake3).collect();
-        let is_garbage = |hash: &String| !used.contains(hash) && self.files.by_hash.contains_key(hash);
-        let released = snapshots.iter().filter_map(|snapshot| self.manifest(snapshot)).flat_map(|manifest| &manifest.files);
-        let mut garbage: BTreeSet<_> = released.map(|file| file.blake3.clone()).filter(is_garbage).collect();
+        let kept: Vec<_> = self
+            .manifests
+            .iter()
+            .filter(|(path, _)| !deleted.contains(*path))
+            .map(|(_, manifest)| manifest)
+            .collect();
+        let used: HashSet<_> = kept
+            .iter()
+            .copied()
+            .flatten()
+            .flat_map(|manifest| &manifest.files)
+            .map(|file| &file.blake3)
+            .collect();
+        let is_garbage =
+            |hash: &String| !used.contains(hash) && self.files.by_hash.contains_key(hash);
+        let released = snapshots
+            .iter()
+            .filter_map(|snapshot| self.manifest(snapshot))
+            .flat_map(|manifest| &manifest.files);
+        let mut garbage: BTreeSet<_> =
+            released.map(|file| file.blake3.clone()).filter(is_garbage).collect();
         // A full object store rejects the claim, and that must not prevent the deletions that free space.
         let mut claims = Vec::from_iter(claim::write(archive, &garbage).await.ok().flatten());
         archive.delete_objects(&snapshots).await?;

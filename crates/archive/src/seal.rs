@@ -16,10 +16,20 @@ pub(crate) fn seal(object: &Object, mut contents: Vec<u8>) -> Vec<u8> {
 pub(crate) fn unseal<'a>(object: &Object, sealed: &'a [u8]) -> Result<&'a [u8], ArchiveError> {
     match sealed.split_last_chunk::<LINE_BYTES>() {
         Some((contents, found)) if found == line(object, contents).as_bytes() => Ok(contents),
-        _ => Err(ArchiveError::damaged(object, &"it does not have the checksum that it was written with")),
+        _ => Err(ArchiveError::damaged(
+            object,
+            &"it does not have the checksum that it was written with",
+        )),
     }
 }
 
 fn line(object: &Object, contents: &[u8]) -> String {
-    format!("\n{}\n", blake3::Hasher::new().update(object.to_string().as_bytes()).update(contents).finalize().to_hex())
+    format!(
+        "\n{}\n",
+        blake3::Hasher::new()
+            .update(object.to_string().as_bytes())
+            .update(contents)
+            .finalize()
+            .to_hex()
+    )
 }

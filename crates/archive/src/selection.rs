@@ -29,7 +29,9 @@ impl Moment {
     /// How far a position is before it; negative for a later one.
     fn distance(self, position: Position) -> i128 {
         match self {
-            Self::Time(time) => i128::from(time.as_micros()) - i128::from(position.stamp.as_micros()),
+            Self::Time(time) => {
+                i128::from(time.as_micros()) - i128::from(position.stamp.as_micros())
+            }
             Self::Revision(revision) => i128::from(revision.0) - i128::from(position.revision.0),
         }
     }
@@ -37,8 +39,12 @@ impl Moment {
     /// The time of the last year that a revision would be as Unix seconds, milliseconds or microseconds.
     pub(crate) fn as_unix_time(self, now: Timestamp) -> Option<Timestamp> {
         let Self::Revision(Revision(number)) = self else { return None };
-        let times = [1_000_000, 1_000, 1].into_iter().filter_map(|micros| i64::try_from(number).ok()?.checked_mul(micros));
-        times.map(Timestamp::from_micros).find(|time| minus(now, 365 * DAY) < *time && minus(*time, DAY) < now)
+        let times = [1_000_000, 1_000, 1]
+            .into_iter()
+            .filter_map(|micros| i64::try_from(number).ok()?.checked_mul(micros));
+        times
+            .map(Timestamp::from_micros)
+            .find(|time| minus(now, 365 * DAY) < *time && minus(*time, DAY) < now)
     }
 
     /// Whether more revisions lie between it and an earlier position than one sync has.
@@ -51,8 +57,12 @@ impl FromStr for Moment {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let time = || text.parse::<jiff::Timestamp>().map(|time| Self::Time(Timestamp::from_micros(time.as_microsecond())));
-        let moment = text.parse().map(|revision| Self::Revision(Revision(revision))).or_else(|_| time());
+        let time = || {
+            text.parse::<jiff::Timestamp>()
+                .map(|time| Self::Time(Timestamp::from_micros(time.as_microsecond())))
+        };
+        let moment =
+            text.parse().map(|revision| Self::Revision(Revision(revision))).or_else(|_| time());
         moment.map_err(|_| "give a revision, or a time with its zone, such as 2026-12-21T12:00:00Z or 2026-12-21T13:00:00+01:00")
     }
 }
@@ -108,22 +118,43 @@ pub(crate) enum Obstacle<'a> {
 }
 
 /// The record that is wanted, where a snapshot and the log lead to it. `histories` are in their order, and not empty.
-pub(crate) fn select<'a>(histories: &'a [History<'a>], wanted: Wanted, positions: &Positions) -> Result<Target<'a>, Obstacle<'a>> {
-    let histories: Vec<_> = histories.iter().filter(|history| wanted.history.is_none_or(|id| history.id() == id)).collect();
+pub(crate) fn select<'a>(
+    histories: &'a [History<'a>],
+    wanted: Wanted,
+    positions: &Positions,
+) -> Result<Target<'a>, Obstacle<'a>> {
+    let histories: Vec<_> = histories
+        .iter()
+        .filter(|history| wanted.history.is_none_or(|id| history.id() == id))
+        .collect();
     let (newest, others) = histories.split_first().ok_or(Obstacle::UnknownHistory)?;
     let Some(at) = wanted.at else {
         if let Some(other) = others.iter().find(|other| newest.is_rival_of(other)) {
             return Err(Obstacle::SideBySide(newest.id(), other.id()));
         }
-        return reachable(Target { history: newest, object: newest.end, record: newest.end.last, position: newest.end.position }, None);
+        return reachable(
+            Target {
+                history: newest,
+                object: newest.end,
+                record: newest.end.last,
+                position: newest.end.position,
+            },
+            None,
+        );
     };
-    if matches!(at, Moment::Revision(_)) && histories.iter().all(|history| at.distance(history.end.position) > 0) {
+    if matches!(at, Moment::Revision(_))
+        && histories.iter().all(|history| at.distance(history.end.position) > 0)
+    {
         return Err(Obstacle::AfterLastRevision);
     }
-    let targets: Vec<_> = histories.iter().filter_map(|history| last_at(history, at, positions).transpose()).collect::<Result<_, _>>()?;
+    let targets: Vec<_> = histories
+        .iter()
+        .filter_map(|history| last_at(history, at, positions).transpose())
+        .collect::<Result<_, _>>()?;
     let (target, others) = targets.split_first().ok_or(Obstacle::BeforeFirstSnapshot)?;
     let has_other_writes = |other: &&Target<'_>| {
-        !target.history.contains(other.record) && other.history.snapshots().any(|snapshot| snapshot.last.number <= other.record.number)
+        !target.history.contains(other.record)
+            && other.history.snapshots().any(|snapshot| snapshot.last.number <= other.record.number)
     };
     for other in others.iter().filter(has_other_writes) {
         let (own, theirs) = (at.distance(target.position), at.distance(other.position));
@@ -137,7 +168,9 @@ pub(crate) fn select<'a>(histories: &'a [History<'a>], wanted: Wanted, positions
     }
     let target = reachable(*target, Some(at))?;
     // The moment may lie among the records that an older branch lacks.
-    let ends_at_hole = |other: &&Target<'_>| matches!(reachable(**other, Some(at)), Err(Obstacle::InGap | Obstacle::Lost(..)));
+    let ends_at_hole = |other: &&Target<'_>| {
+        matches!(reachable(**other, Some(at)), Err(Obstacle::InGap | Obstacle::Lost(..)))
+    };
     match others.iter().filter(|other| other.record == target.record).find(ends_at_hole) {
         Some(other) => Err(Obstacle::BetweenBranches(target.history.id(), other.history.id())),
         None => Ok(target),
@@ -145,20 +178,31 @@ pub(crate) fn select<'a>(histories: &'a [History<'a>], wanted: Wanted, positions
 }
 
 /// The last record of a history that is not later than a moment.
-fn last_at<'a>(history: &'a History<'a>, at: Moment, positions: &Positions) -> Result<Option<Target<'a>>, Obstacle<'a>> {
+fn last_at<'a>(
+    history: &'a History<'a>,
+    at: Moment,
+    positions: &Positions,
+) -> Result<Option<Target<'a>>, Obstacle<'a>> {
     let mut found: Option<Target<'a>> = None;
     for object in history.objects().rev() {
         let last = history.last_of(object);
-        if at.distance(object.lowest()) < 0 || found.is_some_and(|found| found.record.number >= last.number) {
+        if at.distance(object.lowest()) < 0
+            || found.is_some_and(|found| found.record.number >= last.number)
+        {
             continue;
         }
         let within = if last == object.last && at.distance(object.position) >= 0 {
             Some((last.number, object.position))
         } else {
             let positions = positions.get(&object.to_string()).ok_or(Obstacle::Unread(object))?;
-            (object.first()..=last.number).zip(positions.iter().copied()).filter(|(_, position)| at.distance(*position) >= 0).last()
+            (object.first()..=last.number)
+                .zip(positions.iter().copied())
+                .filter(|(_, position)| at.distance(*position) >= 0)
+                .last()
         };
-        if let Some((number, position)) = within.filter(|(number, _)| found.is_none_or(|found| found.record.number < *number)) {
+        if let Some((number, position)) =
+            within.filter(|(number, _)| found.is_none_or(|found| found.record.number < *number))
+        {
             found = Some(Target { history, object, record: RecordId { number, ..last }, position });
         }
     }
@@ -170,11 +214,17 @@ fn reachable<'a>(target: Target<'a>, at: Option<Moment>) -> Result<Target<'a>, O
     let (history, number) = (target.history, target.record.number);
     let holes = history.holes();
     let hole = if history.bases_of(number).next().is_some() {
-        holes.iter().find(|(records, _)| *records.start() == number + 1 && at.is_some_and(|at| at.distance(target.position) > 0))
+        holes.iter().find(|(records, _)| {
+            *records.start() == number + 1 && at.is_some_and(|at| at.distance(target.position) > 0)
+        })
     } else if let Some(object) = same_before_hole(&target, at) {
         return Ok(Target { history, object, record: object.last, position: object.position });
     } else {
-        let before_first = if history.snapshots().next().is_some() { Obstacle::BeforeFirstSnapshot } else { Obstacle::NoSnapshot };
+        let before_first = if history.snapshots().next().is_some() {
+            Obstacle::BeforeFirstSnapshot
+        } else {
+            Obstacle::NoSnapshot
+        };
         Some(holes.iter().rfind(|(records, _)| *records.end() <= number).ok_or(before_first)?)
     };
     match hole {
@@ -187,9 +237,17 @@ fn reachable<'a>(target: Target<'a>, at: Option<Moment>) -> Result<Target<'a>, O
 /// A restorable object that ends at the same moment as a later target: the records between them wrote nothing, as when a cluster was begun.
 fn same_before_hole<'a>(target: &Target<'a>, at: Option<Moment>) -> Option<&'a Object> {
     let history = target.history;
-    let is_same = |position| at.map_or(position == target.position, |at| at.distance(position) == at.distance(target.position));
-    let earlier = history.objects().filter(|object| object.last.number < target.record.number && history.contains(object.last));
-    let same = earlier.filter(|object| is_same(object.position) && history.bases_of(object.last.number).next().is_some());
+    let is_same = |position| {
+        at.map_or(position == target.position, |at| {
+            at.distance(position) == at.distance(target.position)
+        })
+    };
+    let earlier = history.objects().filter(|object| {
+        object.last.number < target.record.number && history.contains(object.last)
+    });
+    let same = earlier.filter(|object| {
+        is_same(object.position) && history.bases_of(object.last.number).next().is_some()
+    });
     same.max_by_key(|object| object.last.number)
 }
 

@@ -60,9 +60,21 @@ pub(crate) fn is_hash(name: &str) -> bool {
 }
 
 impl SnapshotList {
-    pub(crate) fn new(origins: Vec<String>, abandoned: &[RecordId], keep: Duration, files: Vec<ListedFile>) -> Self {
+    pub(crate) fn new(
+        origins: Vec<String>,
+        abandoned: &[RecordId],
+        keep: Duration,
+        files: Vec<ListedFile>,
+    ) -> Self {
         let abandoned = abandoned.iter().map(|end| (end.number, end.run)).collect();
-        Self { format: FORMAT, kvstore: env!("CARGO_PKG_VERSION").into(), origins, abandoned, keep_seconds: Some(keep.as_secs()), files }
+        Self {
+            format: FORMAT,
+            kvstore: env!("CARGO_PKG_VERSION").into(),
+            origins,
+            abandoned,
+            keep_seconds: Some(keep.as_secs()),
+            files,
+        }
     }
 
     pub(crate) fn abandoned(&self) -> impl Iterator<Item = RecordId> {
@@ -95,7 +107,10 @@ impl SnapshotList {
         }
         let list: Self = serde_json::from_slice(json).map_err(damaged)?;
         match list.files.iter().find(|file| !is_plain(&file.name) || !is_hash(&file.blake3)) {
-            Some(file) => Err(ArchiveError::damaged(object, &format!("{:?} is not the name of a file", file.label()))),
+            Some(file) => Err(ArchiveError::damaged(
+                object,
+                &format!("{:?} is not the name of a file", file.label()),
+            )),
             None => Ok(list),
         }
     }
@@ -108,12 +123,31 @@ mod tests {
 
     #[test]
     fn a_newer_list_and_a_name_that_leaves_the_directory_are_refused() {
-        let object = Object::new(&"s".into(), Kind::Snapshot { taken: Default::default() }, Default::default(), Default::default());
+        let object = Object::new(
+            &"s".into(),
+            Kind::Snapshot { taken: Default::default() },
+            Default::default(),
+            Default::default(),
+        );
         let list = |name: &str| {
-            SnapshotList::new(Vec::new(), &[], Duration::ZERO, vec![ListedFile { name: name.into(), bytes: 1, blake3: "0".repeat(64) }])
+            SnapshotList::new(
+                Vec::new(),
+                &[],
+                Duration::ZERO,
+                vec![ListedFile { name: name.into(), bytes: 1, blake3: "0".repeat(64) }],
+            )
         };
-        assert_eq!(SnapshotList::decode(&object, &list("1.sst").encode(&object)).unwrap(), list("1.sst"));
-        assert!(matches!(SnapshotList::decode(&object, &list("../1.sst").encode(&object)), Err(ArchiveError::Damaged { .. })));
-        assert!(matches!(SnapshotList::decode(&object, &seal(&object, br#"{"format": 2}"#.into())), Err(ArchiveError::Newer(_))));
+        assert_eq!(
+            SnapshotList::decode(&object, &list("1.sst").encode(&object)).unwrap(),
+            list("1.sst")
+        );
+        assert!(matches!(
+            SnapshotList::decode(&object, &list("../1.sst").encode(&object)),
+            Err(ArchiveError::Damaged { .. })
+        ));
+        assert!(matches!(
+            SnapshotList::decode(&object, &seal(&object, br#"{"format": 2}"#.into())),
+            Err(ArchiveError::Newer(_))
+        ));
     }
 }

@@ -18,7 +18,11 @@ impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { history, from, to } = self;
         let (begin, end) = (time_text(from.stamp), time_text(to.stamp));
-        write!(f, "history {history} from {begin} (revision {}) to {end} (revision {})", from.revision, to.revision)
+        write!(
+            f,
+            "history {history} from {begin} (revision {}) to {end} (revision {})",
+            from.revision, to.revision
+        )
     }
 }
 
@@ -36,5 +40,6 @@ pub(crate) fn spans(history: &History<'_>) -> Vec<Span> {
 /// A time as `updated_at` shows it.
 #[must_use]
 pub fn time_text(time: Timestamp) -> String {
-    jiff::Timestamp::from_microsecond(time.as_micros()).map_or_else(|_| format!("{} µs", time.as_micros()), |time| format!("{time:.6}"))
+    jiff::Timestamp::from_microsecond(time.as_micros())
+        .map_or_else(|_| format!("{} µs", time.as_micros()), |time| format!("{time:.6}"))
 }

@@ -14,7 +14,9 @@ pub enum AddressError {
     #[error("the server's URL {0:?} has no scheme; write it as http://{0}")]
     NoScheme(String),
     /// A scheme that the client does not speak.
-    #[error("the server's URL {url:?} has the scheme {scheme:?}; only http:// and https:// are spoken")]
+    #[error(
+        "the server's URL {url:?} has the scheme {scheme:?}; only http:// and https:// are spoken"
+    )]
     Scheme {
         /// The text.
         url: String,
@@ -36,7 +38,9 @@ pub enum AddressError {
     #[error("the proxy for https:// can't be used: {0}; write its URL as http://host:port")]
     Proxy(String),
     /// The token can't be sent in a header.
-    #[error("the token holds characters that can't be sent in a header; use visible ASCII characters")]
+    #[error(
+        "the token holds characters that can't be sent in a header; use visible ASCII characters"
+    )]
     Token,
 }
 
@@ -50,7 +54,8 @@ impl Address {
         if !text.contains("://") {
             return Err(AddressError::NoScheme(text.into()));
         }
-        let malformed = |reason: &str| AddressError::Malformed { url: text.into(), reason: reason.into() };
+        let malformed =
+            |reason: &str| AddressError::Malformed { url: text.into(), reason: reason.into() };
         let url = Url::parse(text).map_err(|error| malformed(&error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
             return Err(AddressError::Scheme { url: text.into(), scheme: url.scheme().into() });
@@ -201,19 +206,31 @@ mod tests {
         assert_eq!(url_of("batch"), "http://h:1/kv-store/v1/kv/batch/");
         for key in [".", "..", "/", "a/", "/a", "a//b", "a/./b", "../b"] {
             let url = url_of(key);
-            assert!(url.starts_with("http://h:1/kv-store/v1/kv/?key="), "key {key:?} went into the path: {url}");
+            assert!(
+                url.starts_with("http://h:1/kv-store/v1/kv/?key="),
+                "key {key:?} went into the path: {url}"
+            );
         }
     }
 
     #[test]
     fn an_address_is_http_with_a_host_and_nothing_else() {
         assert_eq!(Address::parse("http://h:1/").expect("an address").as_str(), "http://h:1");
-        assert_eq!(Address::parse("http://h:1/kv-store/v1/").expect("an address").as_str(), "http://h:1");
-        assert_eq!(Address::parse("localhost:8000").expect_err("no scheme"), AddressError::NoScheme("localhost:8000".into()));
+        assert_eq!(
+            Address::parse("http://h:1/kv-store/v1/").expect("an address").as_str(),
+            "http://h:1"
+        );
+        assert_eq!(
+            Address::parse("localhost:8000").expect_err("no scheme"),
+            AddressError::NoScheme("localhost:8000".into())
+        );
         assert!(Address::parse("https://h/db").expect("an address").is_encrypted());
         assert!(matches!(Address::parse("ftp://h"), Err(AddressError::Scheme { .. })));
         for text in ["http://", "http://u:p@h", "http://h?x=1", "http://h:99999"] {
-            assert!(matches!(Address::parse(text), Err(AddressError::Malformed { .. })), "{text} was taken");
+            assert!(
+                matches!(Address::parse(text), Err(AddressError::Malformed { .. })),
+                "{text} was taken"
+            );
         }
     }
 }

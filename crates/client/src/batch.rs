@@ -76,7 +76,15 @@ impl<'a> From<&'a BatchItem> for WireItem<'a> {
             None => (None, None, None),
         };
         let ttl = item.ttl.map(Ttl::as_seconds);
-        Self { key: item.key.as_str(), value, encoding, ttl, if_match, if_none_match, if_unmodified_since }
+        Self {
+            key: item.key.as_str(),
+            value,
+            encoding,
+            ttl,
+            if_match,
+            if_none_match,
+            if_unmodified_since,
+        }
     }
 }
 
@@ -93,7 +101,11 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`]; [`ClientError::outcome`] tells whether the batch may have taken effect.
-    pub async fn batch(&self, items: &[BatchItem], idempotency: Option<&IdempotencyKey>) -> Result<BatchAnswer, ClientError> {
+    pub async fn batch(
+        &self,
+        items: &[BatchItem],
+        idempotency: Option<&IdempotencyKey>,
+    ) -> Result<BatchAnswer, ClientError> {
         self.send_batch(encode(items)?, items.len(), idempotency).await
     }
 
@@ -101,27 +113,49 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::batch`].
-    pub async fn batch_encoded(&self, items: &EncodedItems, idempotency: Option<&IdempotencyKey>) -> Result<BatchAnswer, ClientError> {
+    pub async fn batch_encoded(
+        &self,
+        items: &EncodedItems,
+        idempotency: Option<&IdempotencyKey>,
+    ) -> Result<BatchAnswer, ClientError> {
         self.send_batch(items.body("{").into(), items.len(), idempotency).await
     }
 
-    async fn send_batch(&self, body: Bytes, count: usize, idempotency: Option<&IdempotencyKey>) -> Result<BatchAnswer, ClientError> {
+    async fn send_batch(
+        &self,
+        body: Bytes,
+        count: usize,
+        idempotency: Option<&IdempotencyKey>,
+    ) -> Result<BatchAnswer, ClientError> {
         let url = self.address.batch();
         let build = || {
-            let request = self.http.post(&url).header("content-type", "application/json").header("prefer", "return=minimal");
+            let request = self
+                .http
+                .post(&url)
+                .header("content-type", "application/json")
+                .header("prefer", "return=minimal");
             with_conditions(request.body(body.clone()), None, idempotency)
         };
         let answer = self.send(Repeat::of(idempotency), Pass::Success, build).await?;
         let wire: WireAnswer = answer.json()?;
         if wire.count != count {
-            return Err(ClientError::BadAnswer(format!("{count} items were sent, and {} are answered", wire.count)));
+            return Err(ClientError::BadAnswer(format!(
+                "{count} items were sent, and {} are answered",
+                wire.count
+            )));
         }
-        Ok(BatchAnswer { count: wire.count, revision: wire.revision.map(Revision), replayed: answer.replayed() })
+        Ok(BatchAnswer {
+            count: wire.count,
+            revision: wire.revision.map(Revision),
+            replayed: answer.replayed(),
+        })
     }
 }
 
 fn encode(items: &[BatchItem]) -> Result<Bytes, ClientError> {
     let batch = WireBatch { items: items.iter().map(WireItem::from).collect() };
     // Texts and numbers always have a JSON form; if serde thinks otherwise, nothing was sent.
-    serde_json::to_vec(&batch).map(Into::into).map_err(|error| ClientError::BadAnswer(error.to_string()))
+    serde_json::to_vec(&batch)
+        .map(Into::into)
+        .map_err(|error| ClientError::BadAnswer(error.to_string()))
 }

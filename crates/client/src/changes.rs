@@ -59,7 +59,12 @@ struct WireChange {
 impl Client {
     /// The changes of keys that begin with `prefix`, after a cursor, or from the first call on.
     #[must_use]
-    pub fn changes(&self, prefix: Option<String>, keys_only: bool, cursor: Option<String>) -> Changes {
+    pub fn changes(
+        &self,
+        prefix: Option<String>,
+        keys_only: bool,
+        cursor: Option<String>,
+    ) -> Changes {
         Changes {
             client: self.clone(),
             prefix,
@@ -110,12 +115,16 @@ impl Changes {
         query.extend(self.from_beginning.then(|| ("initial", "true".to_owned())));
         query.extend(self.cursor.clone().map(|cursor| ("cursor", cursor)));
         let url = self.client.address.changes(&query);
-        let answer = self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await;
-        self.paused_until = answer.as_ref().err().map(|error| Instant::now() + self.backoff.after(error));
+        let answer =
+            self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await;
+        self.paused_until =
+            answer.as_ref().err().map(|error| Instant::now() + self.backoff.after(error));
         let page: WireChanges = answer?.json()?;
         self.backoff = Backoff::default();
-        let changes = page.changes.iter().map(|change| Change::parse(change)).collect::<Result<_, _>>()?;
-        (self.cursor, self.is_current, self.is_reset) = (Some(page.next_cursor), page.current, page.reset);
+        let changes =
+            page.changes.iter().map(|change| Change::parse(change)).collect::<Result<_, _>>()?;
+        (self.cursor, self.is_current, self.is_reset) =
+            (Some(page.next_cursor), page.current, page.reset);
         Ok(changes)
     }
 
@@ -129,11 +138,13 @@ impl Changes {
 impl Change {
     fn parse(document: &RawValue) -> Result<Self, ClientError> {
         let bad = |error: String| ClientError::BadAnswer(format!("a change: {error}"));
-        let WireChange { r#type, key, revision } = serde_json::from_str(document.get()).map_err(|error| bad(error.to_string()))?;
+        let WireChange { r#type, key, revision } =
+            serde_json::from_str(document.get()).map_err(|error| bad(error.to_string()))?;
         let key = || Key::new(&key).map_err(|error| bad(error.to_string()));
         match r#type.as_str() {
             "put" => {
-                let AnsweredEntry(entry) = serde_json::from_str(document.get()).map_err(|error| bad(error.to_string()))?;
+                let AnsweredEntry(entry) =
+                    serde_json::from_str(document.get()).map_err(|error| bad(error.to_string()))?;
                 Ok(Self::Put(entry))
             }
             "delete" => Ok(Self::Deleted(key()?, Revision(revision))),

@@ -51,7 +51,13 @@ pub struct ClientOptions {
 
 impl Default for ClientOptions {
     fn default() -> Self {
-        Self { token: None, timeout: Duration::from_millis(limits::CLIENT_READ_MS_MAX), ca_file: None, certificate: None, proxy: None }
+        Self {
+            token: None,
+            timeout: Duration::from_millis(limits::CLIENT_READ_MS_MAX),
+            ca_file: None,
+            certificate: None,
+            proxy: None,
+        }
     }
 }
 
@@ -61,15 +67,25 @@ impl Client {
     /// # Errors
     /// The URL or the token can't be used.
     pub fn new(url: &str, token: Option<&str>) -> Result<Self, ClientError> {
-        Self::with_options(url, &ClientOptions { token: token.map(Into::into), ..ClientOptions::default() })
+        Self::with_options(
+            url,
+            &ClientOptions { token: token.map(Into::into), ..ClientOptions::default() },
+        )
     }
 
     /// The same, which gives up on a request when its server has been silent for so long.
     ///
     /// # Errors
     /// The URL or the token can't be used.
-    pub fn with_timeout(url: &str, token: Option<&str>, timeout: Duration) -> Result<Self, ClientError> {
-        Self::with_options(url, &ClientOptions { token: token.map(Into::into), timeout, ..ClientOptions::default() })
+    pub fn with_timeout(
+        url: &str,
+        token: Option<&str>,
+        timeout: Duration,
+    ) -> Result<Self, ClientError> {
+        Self::with_options(
+            url,
+            &ClientOptions { token: token.map(Into::into), timeout, ..ClientOptions::default() },
+        )
     }
 
     /// The same, with more to choose.
@@ -87,7 +103,11 @@ impl Client {
     /// # Errors
     /// The URL can't be used.
     pub fn unverified(url: &str, timeout: Duration) -> Result<Self, ClientError> {
-        Self::build(Address::parse(url)?, &ClientOptions { timeout, ..ClientOptions::default() }, kvstore_tls::unverified_config())
+        Self::build(
+            Address::parse(url)?,
+            &ClientOptions { timeout, ..ClientOptions::default() },
+            kvstore_tls::unverified_config(),
+        )
     }
 
     /// The same client, which repeats calls in another way.
@@ -96,14 +116,22 @@ impl Client {
         Self { retries, ..self }
     }
 
-    fn build(address: Address, options: &ClientOptions, tls: Result<ClientConfig, String>) -> Result<Self, ClientError> {
+    fn build(
+        address: Address,
+        options: &ClientOptions,
+        tls: Result<ClientConfig, String>,
+    ) -> Result<Self, ClientError> {
         let mut headers = HeaderMap::new();
         if let Some(token) = &options.token {
-            let mut bearer = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| AddressError::Token)?;
+            let mut bearer = HeaderValue::try_from(format!("Bearer {token}"))
+                .map_err(|_| AddressError::Token)?;
             bearer.set_sensitive(true);
             headers.insert(AUTHORIZATION, bearer);
         }
-        let proxy = options.proxy.as_ref().filter(|proxy| address.is_encrypted() && !proxy.passes_over(address.host()));
+        let proxy = options
+            .proxy
+            .as_ref()
+            .filter(|proxy| address.is_encrypted() && !proxy.passes_over(address.host()));
         let (proxy, proxy_address) = proxy.map(HttpsProxy::resolve).transpose()?.unzip();
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.map_err(AddressError::Authorities)?)
@@ -122,7 +150,10 @@ impl Client {
             Some(proxy) => http.proxy(proxy),
             None => http,
         };
-        let http = http.build().map_err(|error| ClientError::Connect { url: address.as_str().into(), reason: error.to_string() })?;
+        let http = http.build().map_err(|error| ClientError::Connect {
+            url: address.as_str().into(),
+            reason: error.to_string(),
+        })?;
         Ok(Self {
             address,
             http,
@@ -145,7 +176,9 @@ fn tls(address: &Address, options: &ClientOptions) -> Result<ClientConfig, Strin
         return kvstore_tls::known_certificate_config(certificate, options.ca_file.as_deref());
     }
     if address.is_encrypted() {
-        return kvstore_tls::client_config(options.ca_file.as_deref().map_or(Trust::System, Trust::File));
+        return kvstore_tls::client_config(
+            options.ca_file.as_deref().map_or(Trust::System, Trust::File),
+        );
     }
     kvstore_tls::config_without_authorities()
 }

@@ -24,8 +24,11 @@ impl Client {
     /// See [`ClientError`]; [`ClientError::outcome`] tells whether the delete may have taken effect.
     pub async fn delete(&self, key: &Key, options: &DeleteOptions) -> Result<bool, ClientError> {
         let url = self.address.key(key, &[]);
-        let build = || with_conditions(self.http.delete(&url), options.condition, options.idempotency.as_ref());
-        let answer = self.send(Repeat::of(options.idempotency.as_ref()), Pass::Absent, build).await?;
+        let build = || {
+            with_conditions(self.http.delete(&url), options.condition, options.idempotency.as_ref())
+        };
+        let answer =
+            self.send(Repeat::of(options.idempotency.as_ref()), Pass::Absent, build).await?;
         if answer.status == 404 {
             return Ok(false);
         }

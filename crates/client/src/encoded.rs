@@ -39,7 +39,10 @@ impl EncodedItems {
     /// Those items for which `keep` says so of their positions.
     #[must_use]
     pub fn filter(&self, mut keep: impl FnMut(usize) -> bool) -> Self {
-        let mut kept = Self { json: Vec::with_capacity(self.json.len()), ends: Vec::with_capacity(self.ends.len()) };
+        let mut kept = Self {
+            json: Vec::with_capacity(self.json.len()),
+            ends: Vec::with_capacity(self.ends.len()),
+        };
         let mut from = 0;
         for (at, end) in self.ends.iter().enumerate() {
             if keep(at) {

@@ -49,15 +49,28 @@ impl Serialize for Entry {
         let mut members = serializer.serialize_map(None)?;
         members.serialize_entry("key", self.key.as_str())?;
         let is_json = self.content_type.as_deref() == Some(MediaType::JSON);
-        if let Some(document) = self.value.as_ref().filter(|_| is_json).and_then(|value| on_one_line(str::from_utf8(value).ok()?)) {
+        if let Some(document) = self
+            .value
+            .as_ref()
+            .filter(|_| is_json)
+            .and_then(|value| on_one_line(str::from_utf8(value).ok()?))
+        {
             members.serialize_entry("value", document)?;
         } else if let Some(value) = &self.value {
             // Without `encoding` a string would be one among JSON values.
-            let (text, encoding) = if is_json { (STANDARD.encode(value).into(), Some(BASE64)) } else { wire_value(value) };
+            let (text, encoding) = if is_json {
+                (STANDARD.encode(value).into(), Some(BASE64))
+            } else {
+                wire_value(value)
+            };
             members.serialize_entry("value", &text)?;
-            encoding.iter().try_for_each(|encoding| members.serialize_entry("encoding", encoding))?;
+            encoding
+                .iter()
+                .try_for_each(|encoding| members.serialize_entry("encoding", encoding))?;
         }
-        self.content_type.iter().try_for_each(|media_type| members.serialize_entry("content_type", media_type))?;
+        self.content_type
+            .iter()
+            .try_for_each(|media_type| members.serialize_entry("content_type", media_type))?;
         members.serialize_entry("version", &self.version)?;
         members.serialize_entry("revision", &self.revision.0)?;
         members.serialize_entry("created_at", &self.created_at)?;
@@ -99,7 +112,8 @@ fn entry_of(wire: &WireEntry<'_>) -> Result<Entry, String> {
 
 /// A member as its type. An absent one is `null`, which an `Option` alone takes.
 fn member<'a, T: Deserialize<'a>>(raw: Option<&'a RawValue>, name: &str) -> Result<T, String> {
-    serde_json::from_str(raw.map_or("null", RawValue::get)).map_err(|error| format!("`{name}`: {}", json_fault(&error)))
+    serde_json::from_str(raw.map_or("null", RawValue::get))
+        .map_err(|error| format!("`{name}`: {}", json_fault(&error)))
 }
 
 /// A document that can stand among others, a line each. One with line breaks must not be rewritten: it has another form there.
@@ -109,7 +123,11 @@ fn on_one_line(document: &str) -> Option<&RawValue> {
 
 /// A value's JSON on a line among others: one with line breaks is base64, with its name beside it.
 pub(crate) fn among_lines(value: &str) -> Cow<'_, str> {
-    if value.contains(['\n', '\r']) { format!("\"{}\",\"encoding\":\"{BASE64}\"", STANDARD.encode(value)).into() } else { value.into() }
+    if value.contains(['\n', '\r']) {
+        format!("\"{}\",\"encoding\":\"{BASE64}\"", STANDARD.encode(value)).into()
+    } else {
+        value.into()
+    }
 }
 
 /// A value as JSON carries it: text as text, other bytes as base64 with its name beside it.
@@ -124,7 +142,10 @@ pub(crate) fn wire_value(value: &[u8]) -> (Cow<'_, str>, Option<&'static str>) {
 pub(crate) fn bytes_of(text: String, encoding: Option<&str>) -> Result<Bytes, String> {
     match encoding {
         None => Ok(text.into()),
-        Some("base64") => STANDARD.decode(text).map(Bytes::from).map_err(|error| format!("it is not base64: {error}")),
+        Some("base64") => STANDARD
+            .decode(text)
+            .map(Bytes::from)
+            .map_err(|error| format!("it is not base64: {error}")),
         Some(other) => Err(format!("its encoding is {other:?}; only \"base64\" is known")),
     }
 }

@@ -71,7 +71,9 @@ pub enum ClientError {
         retry_after: Option<Duration>,
     },
     /// The answer is not one that kvstore gives.
-    #[error("the answer does not follow kvstore's contract: {0}; is another server, or a proxy that rewrites paths, at this URL?")]
+    #[error(
+        "the answer does not follow kvstore's contract: {0}; is another server, or a proxy that rewrites paths, at this URL?"
+    )]
     BadAnswer(String),
 }
 
@@ -80,9 +82,11 @@ impl ClientError {
     #[must_use]
     pub const fn outcome(&self) -> WriteOutcome {
         match self {
-            Self::Address(_) | Self::Connect { .. } | Self::Untrusted { .. } | Self::ConditionFailed { .. } | Self::Refused { .. } => {
-                WriteOutcome::NotApplied
-            }
+            Self::Address(_)
+            | Self::Connect { .. }
+            | Self::Untrusted { .. }
+            | Self::ConditionFailed { .. }
+            | Self::Refused { .. } => WriteOutcome::NotApplied,
             Self::Failed { outcome, .. } => *outcome,
             Self::Interrupted { .. } | Self::BadAnswer(_) => WriteOutcome::Unknown,
         }
@@ -114,7 +118,9 @@ impl ClientError {
     #[must_use]
     pub const fn status(&self) -> Option<u16> {
         match self {
-            Self::ConditionFailed { problem, .. } | Self::Refused { problem } | Self::Failed { problem, .. } => Some(problem.status),
+            Self::ConditionFailed { problem, .. }
+            | Self::Refused { problem }
+            | Self::Failed { problem, .. } => Some(problem.status),
             _ => None,
         }
     }

@@ -35,9 +35,12 @@ impl Client {
         let url = self.address.ready();
         let answer = self.send(Repeat::Probe, Pass::Unready, || self.http.get(&url)).await?;
         let state = std::str::from_utf8(&answer.body).unwrap_or_default().trim();
-        let is_word = !state.is_empty() && state.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+        let is_word = !state.is_empty()
+            && state.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
         if !is_word {
-            return Err(ClientError::BadAnswer("what it says of its state is no word of a kvstore".into()));
+            return Err(ClientError::BadAnswer(
+                "what it says of its state is no word of a kvstore".into(),
+            ));
         }
         Ok(Readiness { ready: answer.status == 200, state: state.to_owned() })
     }

@@ -39,7 +39,13 @@ pub struct ImportLine<'a> {
 
 #[derive(Debug, Clone)]
 enum Form<'a> {
-    Put { key: &'a RawValue, value: &'a RawValue, is_base64: bool, content_type: Option<&'a RawValue>, ttl: Option<Ttl> },
+    Put {
+        key: &'a RawValue,
+        value: &'a RawValue,
+        is_base64: bool,
+        content_type: Option<&'a RawValue>,
+        ttl: Option<Ttl>,
+    },
     Entry(WireEntry<'a>),
 }
 
@@ -49,9 +55,14 @@ impl<'a> ImportLine<'a> {
     /// # Errors
     /// Says what is wrong with it.
     pub fn parse(line: &'a [u8], lines: Lines) -> Result<Self, ImportLineError> {
-        let text = str::from_utf8(line).map_err(|error| fault(format!("it is not UTF-8 from byte {} on", error.valid_up_to() + 1)))?;
+        let text = str::from_utf8(line).map_err(|error| {
+            fault(format!("it is not UTF-8 from byte {} on", error.valid_up_to() + 1))
+        })?;
         if text.trim_start().starts_with('[') {
-            return Err(fault("it is not an item but an array, which is taken where it is all of the input".into()));
+            return Err(fault(
+                "it is not an item but an array, which is taken where it is all of the input"
+                    .into(),
+            ));
         }
         let no_item = |reason: String| fault(format!("it is not an item: {reason}"));
         let (mut ttl, mut unknown) = (None, None);
@@ -63,17 +74,27 @@ impl<'a> ImportLine<'a> {
             }
             Ok(())
         });
-        let (parsed, ttl) = (parsed.map_err(|error| no_item(said(&error)))?, ttl.filter(|raw| raw.get() != "null"));
+        let (parsed, ttl) =
+            (parsed.map_err(|error| no_item(said(&error)))?, ttl.filter(|raw| raw.get() != "null"));
         let has_later_members = unknown.is_some();
         if let Some(name) = unknown.filter(|_| parsed.revision.is_none()) {
-            return Err(no_item(format!("unknown field `{name}`, expected one of `{}`, `ttl`", WireEntry::NAMES.join("`, `"))));
+            return Err(no_item(format!(
+                "unknown field `{name}`, expected one of `{}`, `ttl`",
+                WireEntry::NAMES.join("`, `")
+            )));
         }
         let raw_key = parsed.key.ok_or_else(|| no_item("missing field `key`".into()))?;
         let value = parsed.value.ok_or_else(|| no_item("missing field `value`".into()))?;
-        let name: Cow<'_, str> = string(raw_key).map_err(|reason| fault(format!("the key: {reason}")))?;
+        let name: Cow<'_, str> =
+            string(raw_key).map_err(|reason| fault(format!("the key: {reason}")))?;
         let key = Key::new(&name).map_err(|error| fault(error.to_string()))?;
-        let encoding = parsed.encoding.map(string).transpose().map_err(|reason| fault(format!("encoding: {reason}")))?;
-        check_value(value, encoding.as_deref()).map_err(|reason| fault(format!("the value: {reason}")))?;
+        let encoding = parsed
+            .encoding
+            .map(string)
+            .transpose()
+            .map_err(|reason| fault(format!("encoding: {reason}")))?;
+        check_value(value, encoding.as_deref())
+            .map_err(|reason| fault(format!("the value: {reason}")))?;
         let expires_at = parsed.expires_at.map(|raw| time("expires_at", raw)).transpose()?;
         match lines {
             Lines::Puts(now) => {
@@ -86,7 +107,9 @@ impl<'a> ImportLine<'a> {
                     seconds = Some(at.as_micros().abs_diff(now.as_micros()).div_ceil(1_000_000));
                 }
                 let expires_earlier = seconds.is_some_and(|seconds| seconds > TTL_SECONDS_MAX);
-                let ttl = seconds.map(|seconds| Ttl::from_seconds(seconds.min(TTL_SECONDS_MAX))).transpose();
+                let ttl = seconds
+                    .map(|seconds| Ttl::from_seconds(seconds.min(TTL_SECONDS_MAX)))
+                    .transpose();
                 let ttl = ttl.map_err(|error| fault(error.to_string()))?;
                 let is_base64 = parsed.encoding.is_some();
                 Ok(Self {
@@ -94,13 +117,27 @@ impl<'a> ImportLine<'a> {
                     has_expired,
                     expires_earlier,
                     has_later_members,
-                    form: Form::Put { key: raw_key, value, is_base64, content_type: parsed.content_type, ttl },
+                    form: Form::Put {
+                        key: raw_key,
+                        value,
+                        is_base64,
+                        content_type: parsed.content_type,
+                        ttl,
+                    },
                 })
             }
-            Lines::Entries if ttl.is_some() => Err(fault("it has ttl; an entry that is restored has expires_at".into())),
+            Lines::Entries if ttl.is_some() => {
+                Err(fault("it has ttl; an entry that is restored has expires_at".into()))
+            }
             Lines::Entries => {
                 check_metadata(&parsed)?;
-                Ok(Self { key, has_expired: false, expires_earlier: false, has_later_members, form: Form::Entry(parsed) })
+                Ok(Self {
+                    key,
+                    has_expired: false,
+                    expires_earlier: false,
+                    has_later_members,
+                    form: Form::Entry(parsed),
+                })
             }
         }
     }
@@ -139,11 +176,13 @@ impl<'a> ImportLine<'a> {
 }
 
 fn check_metadata(entry: &WireEntry<'_>) -> Result<(), ImportLineError> {
-    let missing = |name: &str| fault(format!("it has no {name}: was it exported with --with-metadata?"));
+    let missing =
+        |name: &str| fault(format!("it has no {name}: was it exported with --with-metadata?"));
     for (name, raw) in [("version", entry.version), ("revision", entry.revision)] {
         let text = raw.ok_or_else(|| missing(name))?.get();
         // The server takes it as it stands.
-        text.parse::<u64>().map_err(|_| fault(format!("{name} must be a whole number; got {text}")))?;
+        text.parse::<u64>()
+            .map_err(|_| fault(format!("{name} must be a whole number; got {text}")))?;
     }
     for (name, raw) in [("created_at", entry.created_at), ("updated_at", entry.updated_at)] {
         time(name, raw.ok_or_else(|| missing(name))?)?;
@@ -157,14 +196,20 @@ fn string(raw: &RawValue) -> Result<Cow<'_, str>, String> {
     match text.strip_prefix('"').and_then(|text| text.strip_suffix('"')) {
         None => Err("it must be a string".into()),
         Some(plain) if !plain.contains('\\') => Ok(plain.into()),
-        Some(_) => serde_json::from_str::<String>(text).map(Cow::Owned).map_err(|error| error.to_string()),
+        Some(_) => {
+            serde_json::from_str::<String>(text).map(Cow::Owned).map_err(|error| error.to_string())
+        }
     }
 }
 
 /// What the server would refuse without saying in which line it is.
 fn check_value(value: &RawValue, encoding: Option<&str>) -> Result<(), String> {
     if !value.get().starts_with('"') {
-        return if encoding.is_some() { Err("only a string has an encoding".into()) } else { Value::json(value.get()).map(drop) };
+        return if encoding.is_some() {
+            Err("only a string has an encoding".into())
+        } else {
+            Value::json(value.get()).map(drop)
+        };
     }
     let text = string(value)?;
     if encoding.is_some() { bytes_of(text.into_owned(), encoding).map(drop) } else { Ok(()) }
@@ -175,7 +220,10 @@ fn whole(name: &str, raw: &RawValue) -> Result<u64, ImportLineError> {
     /// From here on such numbers have gaps.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     let text = raw.get().trim_matches('"').trim();
-    let number = text.parse::<f64>().ok().filter(|number| number.fract() == 0.0 && (0.0..EXACT_MAX).contains(number));
+    let number = text
+        .parse::<f64>()
+        .ok()
+        .filter(|number| number.fract() == 0.0 && (0.0..EXACT_MAX).contains(number));
     let found = text.parse().ok().or_else(|| number.map(|number| number as u64));
     found.ok_or_else(|| fault(format!("{name} must be a whole number; got {}", raw.get())))
 }
@@ -187,12 +235,18 @@ fn said(error: &serde_json::Error) -> String {
     if text.contains("expected a JSON object") {
         return "it must be a JSON object with a key and a value".into();
     }
-    if error.column() == 0 { text.to_owned() } else { format!("{text} at character {}", error.column()) }
+    if error.column() == 0 {
+        text.to_owned()
+    } else {
+        format!("{text} at character {}", error.column())
+    }
 }
 
 fn time(name: &str, raw: &RawValue) -> Result<Timestamp, ImportLineError> {
     let text = string(raw).map_err(|reason| fault(format!("{name}: {reason}")))?;
-    let parsed: jiff::Timestamp = text.parse().map_err(|_| fault(format!("{name} is no time like 2026-11-22T21:00:00.000000Z")))?;
+    let parsed: jiff::Timestamp = text
+        .parse()
+        .map_err(|_| fault(format!("{name} is no time like 2026-11-22T21:00:00.000000Z")))?;
     Ok(Timestamp::from_micros(parsed.as_microsecond()))
 }
 
@@ -217,7 +271,11 @@ mod tests {
         let plain = r#"{"key":"k","value":"/w==","encoding":"base64","ttl":60}"#;
         assert_eq!(item(plain).as_deref(), Ok(plain));
         let listed = r#" {"version":1, "key":"k\u00e9", "value":"a\nb", "revision":2,"created_at":"x","updated_at":"y"}"#;
-        assert_eq!(item(listed).as_deref(), Ok(r#"{"key":"k\u00e9","value":"a\nb"}"#), "what the server gives anew is left out");
+        assert_eq!(
+            item(listed).as_deref(),
+            Ok(r#"{"key":"k\u00e9","value":"a\nb"}"#),
+            "what the server gives anew is left out"
+        );
         let document = r#"{"key":"k","value":{"a":1.10},"content_type":"application/json"}"#;
         assert_eq!(item(document).as_deref(), Ok(document));
         let parsed = ImportLine::parse(listed.as_bytes(), Lines::Puts(NOW)).expect("an item");
@@ -227,21 +285,36 @@ mod tests {
     #[test]
     fn an_expiry_becomes_a_time_to_live() {
         let expiring = |at: &str| format!(r#"{{"key":"k","value":"v","expires_at":"{at}"}}"#);
-        assert_eq!(item(&expiring("2026-11-22T21:01:00.000001Z")).as_deref(), Ok(r#"{"key":"k","value":"v","ttl":61}"#));
+        assert_eq!(
+            item(&expiring("2026-11-22T21:01:00.000001Z")).as_deref(),
+            Ok(r#"{"key":"k","value":"v","ttl":61}"#)
+        );
         let gone = expiring("2026-11-22T21:00:00Z");
         assert!(ImportLine::parse(gone.as_bytes(), Lines::Puts(NOW)).expect("an item").has_expired);
-        let (late, longest) = (expiring("2126-11-22T21:00:00Z"), r#"{"key":"k","value":"v","ttl":315360000}"#);
+        let (late, longest) =
+            (expiring("2126-11-22T21:00:00Z"), r#"{"key":"k","value":"v","ttl":315360000}"#);
         assert_eq!(item(&late).as_deref(), Ok(longest), "more than the longest");
-        assert!(ImportLine::parse(late.as_bytes(), Lines::Puts(NOW)).expect("an item").expires_earlier);
-        assert!(!ImportLine::parse(longest.as_bytes(), Lines::Puts(NOW)).expect("an item").expires_earlier);
+        assert!(
+            ImportLine::parse(late.as_bytes(), Lines::Puts(NOW)).expect("an item").expires_earlier
+        );
+        assert!(
+            !ImportLine::parse(longest.as_bytes(), Lines::Puts(NOW))
+                .expect("an item")
+                .expires_earlier
+        );
         assert!(item(&expiring("tomorrow")).is_err());
     }
 
     #[test]
     fn a_time_to_live_is_taken_as_spreadsheets_write_it() {
-        for (written, seconds) in
-            [("3600", 3600), ("3600.0", 3600), ("\"3600\"", 3600), ("\" 3600.00 \"", 3600), ("3.6e3", 3600), ("1e99", 0)]
-        {
+        for (written, seconds) in [
+            ("3600", 3600),
+            ("3600.0", 3600),
+            ("\"3600\"", 3600),
+            ("\" 3600.00 \"", 3600),
+            ("3.6e3", 3600),
+            ("1e99", 0),
+        ] {
             let taken = item(&format!(r#"{{"key":"k","value":"v","ttl":{written}}}"#));
             let expected = format!(r#"{{"key":"k","value":"v","ttl":{seconds}}}"#);
             assert_eq!(taken.ok(), Some(expected).filter(|_| seconds > 0), "{written}");
@@ -254,28 +327,40 @@ mod tests {
         let mut out = Vec::new();
         ImportLine::parse(whole.as_bytes(), Lines::Entries).expect("an entry").write_to(&mut out);
         assert_eq!(out, whole.as_bytes());
-        for (part, instead) in
-            [("\"version\":1,", ""), ("\"revision\":2,", ""), ("created_at", "createdat"), ("2026-11-22T21:00:00.000001Z", "y")]
-        {
+        for (part, instead) in [
+            ("\"version\":1,", ""),
+            ("\"revision\":2,", ""),
+            ("created_at", "createdat"),
+            ("2026-11-22T21:00:00.000001Z", "y"),
+        ] {
             let damaged = whole.replace(part, instead);
-            assert!(ImportLine::parse(damaged.as_bytes(), Lines::Entries).is_err(), "{damaged} was taken");
+            assert!(
+                ImportLine::parse(damaged.as_bytes(), Lines::Entries).is_err(),
+                "{damaged} was taken"
+            );
         }
     }
 
     #[test]
     fn members_of_a_later_version_are_passed_over_in_lines_with_a_revision_alone() {
-        let today =
-            r#"{"key":"k","value":null,"version":1,"revision":2,"created_at":"2026-11-22T21:00:00Z","updated_at":"2026-11-22T21:00:00Z"}"#;
+        let today = r#"{"key":"k","value":null,"version":1,"revision":2,"created_at":"2026-11-22T21:00:00Z","updated_at":"2026-11-22T21:00:00Z"}"#;
         let tomorrow = today.replace(r#""version""#, r#""owner":{"revision":[1]},"version""#);
-        for (lines, expected) in [(Lines::Entries, today), (Lines::Puts(NOW), r#"{"key":"k","value":null}"#)] {
+        for (lines, expected) in
+            [(Lines::Entries, today), (Lines::Puts(NOW), r#"{"key":"k","value":null}"#)]
+        {
             for (line, has_later_members) in [(today, false), (&tomorrow, true)] {
-                let (parsed, mut out) = (ImportLine::parse(line.as_bytes(), lines).expect(line), Vec::new());
+                let (parsed, mut out) =
+                    (ImportLine::parse(line.as_bytes(), lines).expect(line), Vec::new());
                 parsed.write_to(&mut out);
-                assert_eq!((&*String::from_utf8_lossy(&out), parsed.has_later_members), (expected, has_later_members));
+                assert_eq!(
+                    (&*String::from_utf8_lossy(&out), parsed.has_later_members),
+                    (expected, has_later_members)
+                );
             }
         }
         for instead in ["", r#""revision":null,"#] {
-            let error = item(&tomorrow.replace(r#""revision":2,"#, instead)).expect_err("a line without a revision");
+            let error = item(&tomorrow.replace(r#""revision":2,"#, instead))
+                .expect_err("a line without a revision");
             assert!(error.to_string().contains("unknown field `owner`"), "{error}");
         }
     }
@@ -306,7 +391,9 @@ mod tests {
             let error = item(line).expect_err(line).to_string();
             assert!(error.contains(why), "{line} said {error}");
         }
-        let error = ImportLine::parse(b"{\"key\":\"k\",\"value\":\"\xff\"}", Lines::Puts(NOW)).expect_err("bad bytes").to_string();
+        let error = ImportLine::parse(b"{\"key\":\"k\",\"value\":\"\xff\"}", Lines::Puts(NOW))
+            .expect_err("bad bytes")
+            .to_string();
         assert!(error.contains("UTF-8 from byte 21 on"), "{error}");
     }
 }

@@ -87,7 +87,9 @@ impl Client {
             None => serde_json::json!({ "url": url }),
         };
         let members = self.address.members("");
-        self.send(Repeat::Never, Pass::Success, || self.http.post(&members).json(&body)).await.map(drop)
+        self.send(Repeat::Never, Pass::Success, || self.http.post(&members).json(&body))
+            .await
+            .map(drop)
     }
 
     /// Lets a node of the cluster go.

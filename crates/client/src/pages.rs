@@ -52,7 +52,9 @@ impl Next {
         match (has_more, cursor) {
             (false, None) => Ok(Self::End),
             (true, Some(cursor)) => Ok(Self::After(cursor)),
-            (_, _) => Err(ClientError::BadAnswer("has_more and next_cursor of a page do not agree".into())),
+            (_, _) => Err(ClientError::BadAnswer(
+                "has_more and next_cursor of a page do not agree".into(),
+            )),
         }
     }
 }
@@ -69,7 +71,8 @@ impl Client {
     /// The pages of a range. Nothing is sent until the first is asked for.
     #[must_use]
     pub fn pages(&self, query: &PageQuery) -> Pages {
-        let next = query.after.as_ref().map_or(Next::First, |after| Next::After(after.as_str().into()));
+        let next =
+            query.after.as_ref().map_or(Next::First, |after| Next::After(after.as_str().into()));
         Pages { client: self.clone(), query: query.to_pairs(), limit: query.page_entries_max, next }
     }
 }
@@ -81,10 +84,15 @@ impl Pages {
     /// See [`ClientError`].
     pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>, ClientError> {
         let Some(url) = self.next_url() else { return Ok(None) };
-        let answer = self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
+        let answer =
+            self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
         let page: WirePage = answer.json()?;
         if page.count != page.results.len() {
-            return Err(ClientError::BadAnswer(format!("a page says count {} and holds {}", page.count, page.results.len())));
+            return Err(ClientError::BadAnswer(format!(
+                "a page says count {} and holds {}",
+                page.count,
+                page.results.len()
+            )));
         }
         self.next = Next::after(page.has_more, page.next_cursor)?;
         Ok(Some(page.results.into_iter().map(|entry| entry.0).collect()))

@@ -34,13 +34,21 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`]. The status 404 means that there is nothing to change, 409 that the patch does not fit the value.
-    pub async fn patch(&self, key: &Key, edit: &Edit, expiry: Expiry, options: &PatchOptions) -> Result<PatchAnswer, ClientError> {
+    pub async fn patch(
+        &self,
+        key: &Key,
+        edit: &Edit,
+        expiry: Expiry,
+        options: &PatchOptions,
+    ) -> Result<PatchAnswer, ClientError> {
         let (url, body) = (self.address.key(key, &[]), body_of(edit, expiry));
         let build = || {
-            let request = self.http.patch(&url).header("content-type", "application/json").body(body.clone());
+            let request =
+                self.http.patch(&url).header("content-type", "application/json").body(body.clone());
             with_conditions(request, options.condition, options.idempotency.as_ref())
         };
-        let answer = self.send(Repeat::of(options.idempotency.as_ref()), Pass::Success, build).await?;
+        let answer =
+            self.send(Repeat::of(options.idempotency.as_ref()), Pass::Success, build).await?;
         answer.check_key(key)?;
         let AnsweredEntry(entry) = answer.json()?;
         Ok(PatchAnswer { entry, created: answer.status == 201, replayed: answer.replayed() })
@@ -51,12 +59,17 @@ fn body_of(edit: &Edit, expiry: Expiry) -> String {
     let edit = match edit {
         Edit::Keep => None,
         Edit::Increment(by) => Some(format!("\"increment\":{by}")),
-        Edit::IncrementFor { by, initial_ttl } => Some(format!("\"increment\":{by},\"initial_ttl\":{}", initial_ttl.as_seconds())),
+        Edit::IncrementFor { by, initial_ttl } => {
+            Some(format!("\"increment\":{by},\"initial_ttl\":{}", initial_ttl.as_seconds()))
+        }
         Edit::Merge(patch) => Some(format!("\"merge\":{patch}")),
     };
     let ttl = match expiry {
         Expiry::Keep => None,
-        Expiry::Set(ttl) => Some(ttl.map_or_else(|| "\"ttl\":null".to_owned(), |ttl: Ttl| format!("\"ttl\":{}", ttl.as_seconds()))),
+        Expiry::Set(ttl) => Some(ttl.map_or_else(
+            || "\"ttl\":null".to_owned(),
+            |ttl: Ttl| format!("\"ttl\":{}", ttl.as_seconds()),
+        )),
     };
     format!("{{{}}}", edit.into_iter().chain(ttl).collect::<Vec<_>>().join(","))
 }
@@ -70,8 +83,16 @@ mod tests {
         let ttl = Ttl::from_seconds(60).expect("a minute");
         for (edit, expiry, expected) in [
             (Edit::Increment(-2), Expiry::Keep, r#"{"increment":-2}"#),
-            (Edit::IncrementFor { by: 1, initial_ttl: ttl }, Expiry::Keep, r#"{"increment":1,"initial_ttl":60}"#),
-            (Edit::Merge(r#"{"a":null}"#.into()), Expiry::Set(Some(ttl)), r#"{"merge":{"a":null},"ttl":60}"#),
+            (
+                Edit::IncrementFor { by: 1, initial_ttl: ttl },
+                Expiry::Keep,
+                r#"{"increment":1,"initial_ttl":60}"#,
+            ),
+            (
+                Edit::Merge(r#"{"a":null}"#.into()),
+                Expiry::Set(Some(ttl)),
+                r#"{"merge":{"a":null},"ttl":60}"#,
+            ),
             (Edit::Keep, Expiry::Set(None), r#"{"ttl":null}"#),
         ] {
             assert_eq!(body_of(&edit, expiry), expected);

@@ -39,7 +39,8 @@ impl Prefix {
     /// See [`ClientError`].
     pub async fn count_next(&mut self) -> Result<Option<u64>, ClientError> {
         let Some(url) = self.url(&[("count_only", "true".to_owned())]) else { return Ok(None) };
-        let answer = self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
+        let answer =
+            self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
         self.take(answer.json()?)
     }
 
@@ -49,7 +50,10 @@ impl Prefix {
     /// See [`ClientError`]. After one it can be asked for again: what is gone is gone.
     pub async fn delete_next(&mut self) -> Result<Option<u64>, ClientError> {
         let Some(url) = self.url(&[]) else { return Ok(None) };
-        let answer = self.client.send(Repeat::Never, Pass::Success, || self.client.http.delete(&url)).await?;
+        let answer = self
+            .client
+            .send(Repeat::Never, Pass::Success, || self.client.http.delete(&url))
+            .await?;
         self.take(answer.json()?)
     }
 

@@ -21,12 +21,22 @@ impl HttpsProxy {
     #[must_use]
     pub fn new(url: &str, except: &str) -> Self {
         let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-        Self { url, except: except.split([',', ' ']).filter(|host| !host.is_empty()).map(str::to_ascii_lowercase).collect() }
+        Self {
+            url,
+            except: except
+                .split([',', ' '])
+                .filter(|host| !host.is_empty())
+                .map(str::to_ascii_lowercase)
+                .collect(),
+        }
     }
 
     /// Whether a host is reached without the proxy.
     pub(crate) fn passes_over(&self, host: Option<Host<String>>) -> bool {
-        host.is_some_and(|host| is_loopback(&host) || self.except.iter().any(|except| except == "*" || is_of(&host, except)))
+        host.is_some_and(|host| {
+            is_loopback(&host)
+                || self.except.iter().any(|except| except == "*" || is_of(&host, except))
+        })
     }
 
     /// The proxy as requests take it, and its address without the password that may be in the URL.
@@ -54,16 +64,20 @@ fn is_of(host: &Host<String>, except: &str) -> bool {
     let address: IpAddr = match host {
         Host::Domain(name) => {
             let (name, except) = (name.trim_end_matches('.'), except.trim_matches('.'));
-            return name.strip_suffix(except).is_some_and(|before| before.is_empty() || before.ends_with('.'));
+            return name
+                .strip_suffix(except)
+                .is_some_and(|before| before.is_empty() || before.ends_with('.'));
         }
         Host::Ipv4(address) => (*address).into(),
         Host::Ipv6(address) => (*address).into(),
     };
-    let (network, bits) = except.split_once('/').map_or((except, None), |(network, bits)| (network, Some(bits)));
+    let (network, bits) =
+        except.split_once('/').map_or((except, None), |(network, bits)| (network, Some(bits)));
     let Ok(network) = network.trim_matches(['[', ']']).parse::<IpAddr>() else { return false };
     let ((address, width), (network, other)) = (number(address), number(network));
     let bits = bits.map_or(Some(width), |bits| bits.parse().ok().filter(|bits| *bits <= width));
-    width == other && bits.is_some_and(|bits| (address ^ network).checked_shr(width - bits).unwrap_or(0) == 0)
+    width == other
+        && bits.is_some_and(|bits| (address ^ network).checked_shr(width - bits).unwrap_or(0) == 0)
 }
 
 /// An address as a number, and how many bits it has.
@@ -117,7 +131,10 @@ mod tests {
     #[test]
     fn a_proxy_is_shown_without_its_password() {
         let shown = |url| HttpsProxy::new(url, "").resolve().map(|(_, address)| address);
-        assert_eq!(shown("http://ann:secret@proxy.example:3128").as_deref(), Ok("proxy.example:3128"));
+        assert_eq!(
+            shown("http://ann:secret@proxy.example:3128").as_deref(),
+            Ok("proxy.example:3128")
+        );
         assert_eq!(shown("proxy.example").as_deref(), Ok("proxy.example:80"));
         assert!(shown("socks5://proxy.example").is_err());
     }

@@ -41,17 +41,30 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`]; [`ClientError::outcome`] tells whether the write may have taken effect.
-    pub async fn put(&self, key: &Key, value: Bytes, options: &PutOptions) -> Result<PutAnswer, ClientError> {
-        let ttl = if options.keeps_expiry { Some("keep".to_owned()) } else { options.ttl.map(|ttl| ttl.as_seconds().to_string()) };
-        let media_type = options.media_type.as_ref().map_or("application/octet-stream", MediaType::as_str);
+    pub async fn put(
+        &self,
+        key: &Key,
+        value: Bytes,
+        options: &PutOptions,
+    ) -> Result<PutAnswer, ClientError> {
+        let ttl = if options.keeps_expiry {
+            Some("keep".to_owned())
+        } else {
+            options.ttl.map(|ttl| ttl.as_seconds().to_string())
+        };
+        let media_type =
+            options.media_type.as_ref().map_or("application/octet-stream", MediaType::as_str);
         // Without this a JSON body is an envelope.
-        let query: Vec<_> = ttl.into_iter().map(|ttl| ("ttl", ttl)).chain([("raw", "true".to_owned())]).collect();
+        let query: Vec<_> =
+            ttl.into_iter().map(|ttl| ("ttl", ttl)).chain([("raw", "true".to_owned())]).collect();
         let url = self.address.key(key, &query);
         let build = || {
-            let request = self.http.put(&url).header("content-type", media_type).body(value.clone());
+            let request =
+                self.http.put(&url).header("content-type", media_type).body(value.clone());
             with_conditions(request, options.condition, options.idempotency.as_ref())
         };
-        let answer = self.send(Repeat::of(options.idempotency.as_ref()), Pass::Success, build).await?;
+        let answer =
+            self.send(Repeat::of(options.idempotency.as_ref()), Pass::Success, build).await?;
         answer.check_key(key)?;
         let AnsweredEntry(entry) = answer.json()?;
         Ok(PutAnswer { entry, created: answer.status == 201, replayed: answer.replayed() })
@@ -61,7 +74,9 @@ impl Client {
 /// A time as headers have it (RFC 9110, 5.6.7), to the second.
 pub(crate) fn http_date(time: Timestamp) -> String {
     let instant = jiff::Timestamp::from_microsecond(time.as_micros()).unwrap_or_default();
-    jiff::fmt::rfc2822::DateTimePrinter::new().timestamp_to_rfc9110_string(&instant).unwrap_or_default()
+    jiff::fmt::rfc2822::DateTimePrinter::new()
+        .timestamp_to_rfc9110_string(&instant)
+        .unwrap_or_default()
 }
 
 /// Adds the headers of a condition and of an idempotency key.
@@ -71,10 +86,14 @@ pub(crate) fn with_conditions(
     idempotency: Option<&IdempotencyKey>,
 ) -> RequestBuilder {
     request = match condition {
-        Some(Condition::Revision(revision)) => request.header("if-match", format!("\"{revision}\"")),
+        Some(Condition::Revision(revision)) => {
+            request.header("if-match", format!("\"{revision}\""))
+        }
         Some(Condition::Present) => request.header("if-match", "*"),
         Some(Condition::Absent) => request.header("if-none-match", "*"),
-        Some(Condition::UnmodifiedSince(time)) => request.header("if-unmodified-since", http_date(time)),
+        Some(Condition::UnmodifiedSince(time)) => {
+            request.header("if-unmodified-since", http_date(time))
+        }
         None => request,
     };
     match idempotency {

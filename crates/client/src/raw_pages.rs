@@ -75,10 +75,14 @@ impl Pages {
     /// See [`ClientError`].
     pub async fn next_raw(&mut self) -> Result<Option<RawPage>, ClientError> {
         let Some(url) = self.next_url() else { return Ok(None) };
-        let answer = self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
+        let answer =
+            self.client.send(Repeat::Read, Pass::Success, || self.client.http.get(&url)).await?;
         let text = utf8(&answer.body)?;
         // The members after the entries are found from the end: a quote inside a string is escaped, so this text is a member's name.
-        let tail = text.rfind("\"has_more\":").and_then(|at| text.get(at..)).map(|rest| format!("{{{rest}"));
+        let tail = text
+            .rfind("\"has_more\":")
+            .and_then(|at| text.get(at..))
+            .map(|rest| format!("{{{rest}"));
         let next = match tail.as_deref().map(serde_json::from_str::<WireTail<'_>>) {
             Some(Ok(tail)) => Next::after(tail.has_more, tail.next_cursor.map(Cow::into_owned))?,
             _ => {
@@ -129,7 +133,11 @@ impl RawPage {
     fn parse<'a, E: Deserialize<'a>>(&'a self) -> Result<Vec<E>, ClientError> {
         let page: WirePage<'a, E> = parse(utf8(&self.body)?)?;
         if page.count != page.results.len() || page.has_more != self.has_more {
-            return Err(ClientError::BadAnswer(format!("a page says count {} and holds {}", page.count, page.results.len())));
+            return Err(ClientError::BadAnswer(format!(
+                "a page says count {} and holds {}",
+                page.count,
+                page.results.len()
+            )));
         }
         Ok(page.results)
     }
@@ -163,8 +171,11 @@ impl<'a> PageEntry<'a> {
 
     /// Appends the whole entry as the server wrote it, on one line.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let value =
-            if self.json.contains(['\n', '\r']) { parse::<WireEntry<'_>>(self.json).ok().and_then(|entry| entry.value) } else { None };
+        let value = if self.json.contains(['\n', '\r']) {
+            parse::<WireEntry<'_>>(self.json).ok().and_then(|entry| entry.value)
+        } else {
+            None
+        };
         let Some((before, value, after)) = value.and_then(|value| around(self.json, value)) else {
             return out.extend_from_slice(self.json.as_bytes());
         };
@@ -220,7 +231,11 @@ impl PageValue<'_> {
             let value = around(self.page, value).map_or(value.get(), |(_, value, _)| value);
             out.extend_from_slice(among_lines(value).as_bytes());
         }
-        for (name, raw) in [(&b",\"encoding\":"[..], encoding), (b",\"content_type\":", content_type), (b",\"expires_at\":", expires_at)] {
+        for (name, raw) in [
+            (&b",\"encoding\":"[..], encoding),
+            (b",\"content_type\":", content_type),
+            (b",\"expires_at\":", expires_at),
+        ] {
             if let Some(raw) = raw {
                 out.extend_from_slice(name);
                 out.extend_from_slice(raw.get().as_bytes());
@@ -244,5 +259,6 @@ fn utf8(body: &[u8]) -> Result<&str, ClientError> {
 }
 
 fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, ClientError> {
-    serde_json::from_str(text).map_err(|error| ClientError::BadAnswer(format!("its body can't be read: {error}")))
+    serde_json::from_str(text)
+        .map_err(|error| ClientError::BadAnswer(format!("its body can't be read: {error}")))
 }

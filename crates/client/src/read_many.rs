@@ -27,10 +27,15 @@ impl Client {
     pub async fn read_many(&self, keys: &[Key]) -> Result<Vec<Option<Entry>>, ClientError> {
         let wire = WireKeys { keys: keys.iter().map(Key::as_str).collect() };
         let url = self.address.read();
-        let answer = self.send(Repeat::Read, Pass::Success, || self.http.post(&url).json(&wire)).await?;
+        let answer =
+            self.send(Repeat::Read, Pass::Success, || self.http.post(&url).json(&wire)).await?;
         let WireResults { results } = answer.json()?;
         if results.len() != keys.len() {
-            return Err(ClientError::BadAnswer(format!("{} keys were asked for, and {} are answered", keys.len(), results.len())));
+            return Err(ClientError::BadAnswer(format!(
+                "{} keys were asked for, and {} are answered",
+                keys.len(),
+                results.len()
+            )));
         }
         Ok(results.into_iter().map(|entry| Some(entry?.0)).collect())
     }

@@ -29,18 +29,30 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn restore(&self, expected: Revision, items: &EncodedItems) -> Result<RestoreAnswer, ClientError> {
-        let body: bytes::Bytes = items.body(&format!("{{\"if_applied_revision\":{expected},")).into();
+    pub async fn restore(
+        &self,
+        expected: Revision,
+        items: &EncodedItems,
+    ) -> Result<RestoreAnswer, ClientError> {
+        let body: bytes::Bytes =
+            items.body(&format!("{{\"if_applied_revision\":{expected},")).into();
         let url = self.address.restore();
-        let build = || self.http.post(&url).header("content-type", "application/json").body(body.clone());
-        let answer = self.send(Repeat::Idempotent, Pass::Success, build).await.map_err(|error| match error {
-            // It is the store that has moved on, and no key: reading one again does not help.
-            ClientError::ConditionFailed { problem, .. } => ClientError::Refused { problem },
-            error => error,
-        })?;
+        let build =
+            || self.http.post(&url).header("content-type", "application/json").body(body.clone());
+        let answer = self.send(Repeat::Idempotent, Pass::Success, build).await.map_err(
+            |error| match error {
+                // It is the store that has moved on, and no key: reading one again does not help.
+                ClientError::ConditionFailed { problem, .. } => ClientError::Refused { problem },
+                error => error,
+            },
+        )?;
         let wire: WireAnswer = answer.json()?;
         if wire.count != items.len() {
-            return Err(ClientError::BadAnswer(format!("{} entries were sent, and {} are answered", items.len(), wire.count)));
+            return Err(ClientError::BadAnswer(format!(
+                "{} entries were sent, and {} are answered",
+                items.len(),
+                wire.count
+            )));
         }
         Ok(RestoreAnswer { count: wire.count, applied_revision: Revision(wire.applied_revision) })
     }

@@ -33,9 +33,14 @@ pub struct Backoff {
 impl Backoff {
     /// The pause after this error: what the server asked for, and a random part that doubles with each failure, up to a limit.
     pub fn after(&mut self, error: &ClientError) -> Duration {
-        let longest = CLIENT_RETRY_WAIT_MS_MIN.saturating_mul(2_u64.saturating_pow(self.failures)).min(CLIENT_RETRY_WAIT_MS_MAX);
+        let longest = CLIENT_RETRY_WAIT_MS_MIN
+            .saturating_mul(2_u64.saturating_pow(self.failures))
+            .min(CLIENT_RETRY_WAIT_MS_MAX);
         self.failures = self.failures.saturating_add(1);
-        error.retry_after().unwrap_or_default().saturating_add(Duration::from_millis(rand::random_range(longest / 2..=longest)))
+        error
+            .retry_after()
+            .unwrap_or_default()
+            .saturating_add(Duration::from_millis(rand::random_range(longest / 2..=longest)))
     }
 }
 
@@ -70,7 +75,14 @@ pub(crate) struct Attempts {
 
 impl Attempts {
     pub(crate) fn new(retries: Retries, repeat: Repeat, timeout: Duration) -> Self {
-        Self { retries, repeat, began: Instant::now(), timeout, counted: 0, backoff: Backoff::default() }
+        Self {
+            retries,
+            repeat,
+            began: Instant::now(),
+            timeout,
+            counted: 0,
+            backoff: Backoff::default(),
+        }
     }
 
     /// The pause before the next attempt; `None` where there is none.
@@ -84,7 +96,9 @@ impl Attempts {
         let allowed = match self.retries {
             Retries::AtMost(count) => count,
             Retries::UntilTimeout if has_answered => u32::MAX,
-            Retries::UntilTimeout if matches!(error, ClientError::Interrupted { .. }) => CLIENT_BRIEF_RETRIES_MAX,
+            Retries::UntilTimeout if matches!(error, ClientError::Interrupted { .. }) => {
+                CLIENT_BRIEF_RETRIES_MAX
+            }
             Retries::UntilTimeout | Retries::KeyedWrites if is_keyed => CLIENT_BRIEF_RETRIES_MAX,
             Retries::UntilTimeout | Retries::KeyedWrites => 0,
         };
@@ -94,7 +108,9 @@ impl Attempts {
         }
         let pause = self.backoff.after(error);
         // A write with a key gets its few repeats even where the first attempt took all the time: they tell its outcome.
-        let is_owed = is_keyed && self.counted <= CLIENT_BRIEF_RETRIES_MAX && matches!(error, ClientError::Interrupted { .. });
+        let is_owed = is_keyed
+            && self.counted <= CLIENT_BRIEF_RETRIES_MAX
+            && matches!(error, ClientError::Interrupted { .. });
         (is_owed || self.began.elapsed().saturating_add(pause) < self.timeout).then_some(pause)
     }
 }

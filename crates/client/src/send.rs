@@ -49,12 +49,23 @@ const KEY_NOT_FOUND: &str = "urn:kvstore:problem:key-not-found";
 
 impl Client {
     /// Sends a request that `build` makes for each attempt, and sorts the answer.
-    pub(crate) async fn send(&self, repeat: Repeat, pass: Pass, build: impl Fn() -> RequestBuilder) -> Result<RawAnswer, ClientError> {
-        self.with_repeats(repeat, || async { self.read(self.begin(build()).await?, pass).await?.sort(pass) }).await
+    pub(crate) async fn send(
+        &self,
+        repeat: Repeat,
+        pass: Pass,
+        build: impl Fn() -> RequestBuilder,
+    ) -> Result<RawAnswer, ClientError> {
+        self.with_repeats(repeat, || async {
+            self.read(self.begin(build()).await?, pass).await?.sort(pass)
+        })
+        .await
     }
 
     /// Sends a read whose answer is too large to be held. An answer that is no success is read and sorted as any other.
-    pub(crate) async fn send_streamed(&self, build: impl Fn() -> RequestBuilder) -> Result<reqwest::Response, ClientError> {
+    pub(crate) async fn send_streamed(
+        &self,
+        build: impl Fn() -> RequestBuilder,
+    ) -> Result<reqwest::Response, ClientError> {
         let attempt = || async {
             let response = self.begin(build()).await?;
             if response.status().is_success() {
@@ -67,7 +78,11 @@ impl Client {
         self.with_repeats(Repeat::Read, attempt).await
     }
 
-    async fn with_repeats<T, F>(&self, repeat: Repeat, attempt: impl Fn() -> F) -> Result<T, ClientError>
+    async fn with_repeats<T, F>(
+        &self,
+        repeat: Repeat,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
@@ -78,10 +93,14 @@ impl Client {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            let Some(pause) = attempts.pause(&error, self.has_answered.load(Ordering::Relaxed)) else {
+            let Some(pause) = attempts.pause(&error, self.has_answered.load(Ordering::Relaxed))
+            else {
                 // That the last attempt was not applied says nothing of an earlier one that may have been.
-                let is_undecided = error.is_retryable() || matches!(error, ClientError::Untrusted { .. });
-                return Err(uncertain.filter(|_| is_undecided && error.outcome() == WriteOutcome::NotApplied).unwrap_or(error));
+                let is_undecided =
+                    error.is_retryable() || matches!(error, ClientError::Untrusted { .. });
+                return Err(uncertain
+                    .filter(|_| is_undecided && error.outcome() == WriteOutcome::NotApplied)
+                    .unwrap_or(error));
             };
             if repeat == Repeat::Idempotent && error.outcome() == WriteOutcome::Unknown {
                 uncertain = Some(error);
@@ -96,10 +115,16 @@ impl Client {
         Ok(response)
     }
 
-    async fn read(&self, mut response: reqwest::Response, pass: Pass) -> Result<RawAnswer, ClientError> {
+    async fn read(
+        &self,
+        mut response: reqwest::Response,
+        pass: Pass,
+    ) -> Result<RawAnswer, ClientError> {
         let status = response.status().as_u16();
         let headers = response.headers().clone();
-        let mut body = BytesMut::with_capacity(response.content_length().map_or(0, |length| length.min(1 << 20) as usize));
+        let mut body = BytesMut::with_capacity(
+            response.content_length().map_or(0, |length| length.min(1 << 20) as usize),
+        );
         let limit = pass.answer_bytes_max();
         while let Some(piece) = response.chunk().await.map_err(|error| self.transport(&error))? {
             if body.len() + piece.len() > limit {
@@ -116,12 +141,16 @@ impl Client {
         while let Some(inner) = cause.source() {
             cause = inner;
         }
-        let reason = if error.is_timeout() { "it took too long".to_owned() } else { cause.to_string() };
+        let reason =
+            if error.is_timeout() { "it took too long".to_owned() } else { cause.to_string() };
         let url = self.url().to_owned();
         if error.is_connect()
             && let Some(fault) = kvstore_tls::fault(error)
         {
-            return ClientError::Untrusted { url, reason: kvstore_tls::told(fault, "the server", "--ca-file, or in KVSTORE_CA_FILE") };
+            return ClientError::Untrusted {
+                url,
+                reason: kvstore_tls::told(fault, "the server", "--ca-file, or in KVSTORE_CA_FILE"),
+            };
         }
         if error.is_connect() || error.is_builder() {
             let reason = match &self.proxy {
@@ -142,28 +171,42 @@ impl RawAnswer {
             return Ok(self);
         }
         match (status, self.problem()) {
-            (404, Some(problem)) if pass == Pass::Absent && problem.kind == KEY_NOT_FOUND => Ok(self),
+            (404, Some(problem)) if pass == Pass::Absent && problem.kind == KEY_NOT_FOUND => {
+                Ok(self)
+            }
             (503, None) if pass == Pass::Unhealthy && self.is("application/json") => Ok(self),
             (503, None) if pass == Pass::Unready && self.is("text/plain") => Ok(self),
-            (412, Some(problem)) => Err(ClientError::ConditionFailed { problem: problem.into(), current: self.revision() }),
+            (412, Some(problem)) => Err(ClientError::ConditionFailed {
+                problem: problem.into(),
+                current: self.revision(),
+            }),
             (429, problem) => {
                 let detail = "something before the server takes no more requests for now".into();
-                let problem = problem.unwrap_or_else(|| Problem { status, detail, ..Problem::default() });
-                Err(ClientError::Refused { problem: Problem { retry_after: self.retry_after(), ..problem }.into() })
+                let problem =
+                    problem.unwrap_or_else(|| Problem { status, detail, ..Problem::default() });
+                Err(ClientError::Refused {
+                    problem: Problem { retry_after: self.retry_after(), ..problem }.into(),
+                })
             }
             (400..500, Some(problem)) => Err(ClientError::Refused { problem: problem.into() }),
             // A server of ours says what its limit is.
             (413, None) => {
                 let detail = "something before the server takes no body of this size".into();
-                Err(ClientError::Refused { problem: Problem { status, detail, ..Problem::default() }.into() })
+                Err(ClientError::Refused {
+                    problem: Problem { status, detail, ..Problem::default() }.into(),
+                })
             }
             // A port with TLS says so where it is asked without.
             (400, None) if self.is("text/plain") => {
                 let detail = String::from_utf8_lossy(&self.body).trim().to_owned();
-                Err(ClientError::Refused { problem: Problem { status, detail, ..Problem::default() }.into() })
+                Err(ClientError::Refused {
+                    problem: Problem { status, detail, ..Problem::default() }.into(),
+                })
             }
             (500.., problem) => Err(self.failed(problem)),
-            (_, _) => Err(ClientError::BadAnswer(format!("status {status} without a problem document"))),
+            (_, _) => {
+                Err(ClientError::BadAnswer(format!("status {status} without a problem document")))
+            }
         }
     }
 
@@ -184,13 +227,25 @@ impl RawAnswer {
     /// `Retry-After`: seconds, or a date by the clock of its sender (RFC 9110, 10.2.3).
     fn retry_after(&self) -> Option<Duration> {
         let date = |name| DateTimeParser::new().parse_timestamp(self.header(name)?).ok();
-        let until = || Some(date("retry-after")?.as_second() - date("date").unwrap_or_else(jiff::Timestamp::now).as_second());
-        let seconds = self.header("retry-after")?.trim().parse().ok().or_else(|| u64::try_from(until()?).ok())?;
+        let until = || {
+            Some(
+                date("retry-after")?.as_second()
+                    - date("date").unwrap_or_else(jiff::Timestamp::now).as_second(),
+            )
+        };
+        let seconds = self
+            .header("retry-after")?
+            .trim()
+            .parse()
+            .ok()
+            .or_else(|| u64::try_from(until()?).ok())?;
         Some(Duration::from_secs(seconds.min(CLIENT_RETRY_AFTER_SECONDS_MAX)))
     }
 
     fn problem(&self) -> Option<Problem> {
-        serde_json::from_slice::<Problem>(&self.body).ok().filter(|problem| problem.status == self.status)
+        serde_json::from_slice::<Problem>(&self.body)
+            .ok()
+            .filter(|problem| problem.status == self.status)
     }
 
     fn is(&self, media_type: &str) -> bool {
@@ -212,7 +267,8 @@ impl RawAnswer {
     }
 
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
-        serde_json::from_slice(&self.body).map_err(|error| ClientError::BadAnswer(format!("its body can't be read: {error}")))
+        serde_json::from_slice(&self.body)
+            .map_err(|error| ClientError::BadAnswer(format!("its body can't be read: {error}")))
     }
 
     /// Refuses an answer to a write of another key than was asked for: something on the way rewrote the path.
@@ -220,7 +276,9 @@ impl RawAnswer {
         let named = self.header("kv-key").and_then(address::decode_key);
         match named {
             Some(named) if named == key.as_str() => Ok(()),
-            Some(named) => Err(ClientError::BadAnswer(format!("{key:?} was asked for, and the answer is about {named:?}"))),
+            Some(named) => Err(ClientError::BadAnswer(format!(
+                "{key:?} was asked for, and the answer is about {named:?}"
+            ))),
             None => Err(ClientError::BadAnswer("it names no key (KV-Key)".into())),
         }
     }

@@ -82,7 +82,8 @@ impl Client {
     /// See [`ClientError`].
     pub async fn tokens(&self) -> Result<Vec<Token>, ClientError> {
         let url = self.address.tokens("");
-        let wire: WireTokens = self.send(Repeat::Read, Pass::Success, || self.http.get(&url)).await?.json()?;
+        let wire: WireTokens =
+            self.send(Repeat::Read, Pass::Success, || self.http.get(&url)).await?.json()?;
         Ok(wire.tokens)
     }
 
@@ -99,7 +100,11 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn create_token_with_grants(&self, token: &NewToken, grants: &[Grant]) -> Result<Token, ClientError> {
+    pub async fn create_token_with_grants(
+        &self,
+        token: &NewToken,
+        grants: &[Grant],
+    ) -> Result<Token, ClientError> {
         if grants.is_empty() {
             return self.create_token(token).await;
         }

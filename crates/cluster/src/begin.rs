@@ -7,7 +7,10 @@ use kvstore_storage::{OpenError, RecordId};
 use openraft::BasicNode;
 
 use crate::raft::{
-    codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_stored_membership, encode_stored_membership},
+    codec::{
+        CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_stored_membership,
+        encode_stored_membership,
+    },
     raft_log::{RaftLog, is_purged},
     raft_types::{Membership, StoredMembership},
     state_machine::StateMachine,
@@ -29,7 +32,10 @@ pub(crate) type ClusterMeta = Vec<(String, Vec<u8>)>;
 /// What an engine keeps of a cluster that begins with this node alone.
 pub(crate) fn alone(identity: &str, url: &str) -> Result<ClusterMeta, OpenError> {
     let id = node_id(identity)?;
-    let membership = Membership::new(vec![[id].into()], std::collections::BTreeMap::from([(id, BasicNode::new(url))]));
+    let membership = Membership::new(
+        vec![[id].into()],
+        std::collections::BTreeMap::from([(id, BasicNode::new(url))]),
+    );
     let membership = membership.map_err(other)?;
     let membership = encode_stored_membership(&StoredMembership::new(None, membership));
     let number = cluster_number(std::iter::once(id)).to_be_bytes().to_vec();
@@ -47,7 +53,12 @@ const HOLE_IN_THE_ONLY_NODE: &str = "By its tables this is the only node of its 
 ///
 /// # Errors
 /// [`OpenError::Incomplete`] where the tables end before the log begins.
-pub(crate) fn catch_up(replica: &dyn Replica, log: &RaftLog, state: &StateMachine, end: u64) -> Result<(), OpenError> {
+pub(crate) fn catch_up(
+    replica: &dyn Replica,
+    log: &RaftLog,
+    state: &StateMachine,
+    end: u64,
+) -> Result<(), OpenError> {
     loop {
         // Also where nothing is known to be committed: the read finds a hole.
         let mut piece = log.read_piece(replica.applied().number..u64::MAX).map_err(|error| {
@@ -74,24 +85,36 @@ pub(crate) fn own_url(state: &StateMachine, id: u64) -> Option<String> {
 
 /// Whether the tables are those of a `recover` that did not get to give the node its new id.
 pub(crate) fn is_half_recovered(replica: &dyn Replica, id: u64) -> bool {
-    let members = replica.meta(MEMBERSHIP_NAME).ok().flatten().and_then(|bytes| decode_stored_membership(&bytes).ok());
+    let members = replica
+        .meta(MEMBERSHIP_NAME)
+        .ok()
+        .flatten()
+        .and_then(|bytes| decode_stored_membership(&bytes).ok());
     members.is_some_and(|members| members.log_id().is_none() && members.get_node(&id).is_none())
 }
 
 /// Gives such a node a cluster of its own, and sets the log aside once the tables need it no more. After a failure it can be done again.
-pub(crate) fn settle_alone(replica: &dyn Replica, meta: ClusterMeta, root: &Path) -> Result<(), OpenError> {
+pub(crate) fn settle_alone(
+    replica: &dyn Replica,
+    meta: ClusterMeta,
+    root: &Path,
+) -> Result<(), OpenError> {
     let RecordId { number, run } = replica.applied();
     let mut record = replica.unchanged();
     record.meta.extend(meta);
     // The lost nodes may have given later revisions, which clients still hold.
     if !mutant::is("recovers-without-a-skip") {
-        record.position.revision.0 = record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
+        record.position.revision.0 =
+            record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
     }
     replica.apply_next(RecordId { number: number + 1, run }, &record).map_err(other)?;
     replica.flush().map_err(other)?;
     // A flush takes a full disk for success.
     if replica.persisted().map_err(other)?.number <= number {
-        return Err(OpenError::Full("the tables could not be written; make room, and run `kvstore cluster recover` again".into()));
+        return Err(OpenError::Full(
+            "the tables could not be written; make room, and run `kvstore cluster recover` again"
+                .into(),
+        ));
     }
     let aside = root.join("damaged");
     fs::create_dir_all(&aside).map_err(other)?;

@@ -69,18 +69,26 @@ impl ClusterClock {
     pub(crate) fn correct(&self, readings: &Readings, at: Instant) {
         let mut state = self.state.lock();
         let (wall, now) = (self.machine.wall().as_micros(), self.machine.now().as_micros());
-        let Some(time) = readings.corrected(now, state.corrected_at.map(|last| at.saturating_duration_since(last))) else { return };
+        let Some(time) = readings
+            .corrected(now, state.corrected_at.map(|last| at.saturating_duration_since(last)))
+        else {
+            return;
+        };
         self.machine.correct(time - now);
         state.corrected_at = Some(at);
         metrics::gauge!("kvstore_clock_ahead_seconds").set((time - wall) as f64 / 1e6);
         // A clock that agrees with a majority is not at fault, even while the cluster clock is still converging.
-        let agreeing = readings.voters.iter().filter(|(other, _)| (other - wall).abs() <= TOLERANCE).count();
+        let agreeing =
+            readings.voters.iter().filter(|(other, _)| (other - wall).abs() <= TOLERANCE).count();
         let problem = ((wall - time).abs() > TOLERANCE && agreeing < readings.majority).then(|| {
             let seconds = (wall - time).abs() / 1_000_000;
             format!("the clock of this machine differs by {seconds} seconds from the cluster's time; check its time synchronization")
         });
         if problem.is_some() && state.problem.is_none() {
-            tracing::error!(ahead_seconds = (wall - time) / 1_000_000, "the clock of this machine differs from the cluster's time");
+            tracing::error!(
+                ahead_seconds = (wall - time) / 1_000_000,
+                "the clock of this machine differs from the cluster's time"
+            );
         }
         state.problem = problem;
     }
@@ -93,12 +101,21 @@ impl Readings {
         earliest.sort_unstable();
         latest.sort_unstable();
         // A majority of the clocks shows at least `lower`, and a majority shows at most `upper`. If all voters respond, both are the median.
-        let (lower, upper) = (earliest.iter().nth_back(self.majority - 1).copied(), latest.get(self.majority - 1).copied());
+        let (lower, upper) = (
+            earliest.iter().nth_back(self.majority - 1).copied(),
+            latest.get(self.majority - 1).copied(),
+        );
         let Some(elapsed) = elapsed else { return Some(lower.max(self.leader)?.max(self.stamp)) };
         let span = |clocks: &[i64]| Some(clocks.last()? - clocks.first()?);
         let agree = earliest.windows(self.majority).any(|clocks| span(clocks) <= Some(TOLERANCE));
         let slew = micros(elapsed.min(Duration::from_secs(1))) / 2;
-        let ahead = lower.map(|lower| if agree { lower } else { lower.min(now + slew) }).max(self.leader).max(Some(self.stamp));
-        ahead.filter(|ahead| *ahead > now).or(upper.map(|upper| upper.clamp(now - slew, now))).or(Some(now))
+        let ahead = lower
+            .map(|lower| if agree { lower } else { lower.min(now + slew) })
+            .max(self.leader)
+            .max(Some(self.stamp));
+        ahead
+            .filter(|ahead| *ahead > now)
+            .or(upper.map(|upper| upper.clamp(now - slew, now)))
+            .or(Some(now))
     }
 }

@@ -19,7 +19,10 @@ mod transport;
 
 pub use self::{
     member::ListenerProblem,
-    open::{ELECTION_TIMEOUT_MS_DEFAULT, begin_cluster, check_log, open_cluster, open_cluster_with_timeout, recover_cluster},
+    open::{
+        ELECTION_TIMEOUT_MS_DEFAULT, begin_cluster, check_log, open_cluster,
+        open_cluster_with_timeout, recover_cluster,
+    },
     store::{Accept, Membership},
     transport::{
         link::{BoxStream, Stream},

@@ -86,24 +86,36 @@ impl<E: Replica> Member<E> {
     /// Has the leader order a batch, wherever it is.
     pub(crate) async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
         let forward = |leader| self.forward(leader, WRITE, batch.weight(), || encode_batch(&batch));
-        self.submit(batch.idempotency().is_some(), || self.write_here(Arc::clone(&batch)), forward).await
+        self.submit(batch.idempotency().is_some(), || self.write_here(Arc::clone(&batch)), forward)
+            .await
     }
 
     /// The same for entries that are restored: those that are there already are not written again.
-    pub(crate) async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
-        let forward = |leader| self.forward(leader, RESTORE, batch.weight(), || encode_restore(&batch));
+    pub(crate) async fn restore(
+        &self,
+        batch: Arc<RestoreBatch>,
+    ) -> Result<RestoreOutcome, StoreError> {
+        let forward =
+            |leader| self.forward(leader, RESTORE, batch.weight(), || encode_restore(&batch));
         self.submit(true, || self.restore_here(Arc::clone(&batch)), forward).await
     }
 
     pub(crate) async fn write_here(&self, batch: Arc<WriteBatch>) -> Answer<Outcome> {
-        self.with_writer(batch.only_deletes(), |writer| async move { writer.write(batch, &self.reads).await }).await
+        self.with_writer(batch.only_deletes(), |writer| async move {
+            writer.write(batch, &self.reads).await
+        })
+        .await
     }
 
     pub(crate) async fn restore_here(&self, batch: Arc<RestoreBatch>) -> Answer<RestoreOutcome> {
         self.with_writer(false, |writer| async move { writer.restore(batch).await }).await
     }
 
-    async fn with_writer<T, F>(&self, only_deletes: bool, write: impl FnOnce(Arc<Writer<E>>) -> F) -> Answer<T>
+    async fn with_writer<T, F>(
+        &self,
+        only_deletes: bool,
+        write: impl FnOnce(Arc<Writer<E>>) -> F,
+    ) -> Answer<T>
     where
         F: Future<Output = Result<T, StoreError>>,
     {
@@ -112,7 +124,9 @@ impl<E: Replica> Member<E> {
             return Answer::Done(Err(shortage.into()));
         }
         // A write that an ending writer rejects was not applied, so it may be sent to the next leader.
-        let is_ending = |reason| matches!(reason, Reason::NoLeader | Reason::StoreFailed | Reason::ShuttingDown);
+        let is_ending = |reason| {
+            matches!(reason, Reason::NoLeader | Reason::StoreFailed | Reason::ShuttingDown)
+        };
         match write(writer).await {
             Err(error) if error.refused_for().is_some_and(is_ending) => Answer::NotLeading,
             done => Answer::Done(done.map_err(|error| self.blame_quorum(error))),
@@ -153,8 +167,12 @@ impl<E: Replica> Member<E> {
         let acknowledged = self.raft.metrics().borrow_watched().last_quorum_acked;
         match error.refused_for() {
             _ if acknowledged.is_some_and(|at| at.elapsed() < self.timing.request() / 2) => error,
-            Some(Reason::WriteQueueFull | Reason::WriteQueueTimeout | Reason::WriteStalled) => Reason::NoMajority.into(),
-            None if !error.is_not_applied() => Reason::NoMajority.outcome_unknown("the write was proposed, and not confirmed"),
+            Some(Reason::WriteQueueFull | Reason::WriteQueueTimeout | Reason::WriteStalled) => {
+                Reason::NoMajority.into()
+            }
+            None if !error.is_not_applied() => {
+                Reason::NoMajority.outcome_unknown("the write was proposed, and not confirmed")
+            }
             _ => error,
         }
     }
@@ -176,9 +194,15 @@ impl<E: Replica> Member<E> {
                 return Err(uncertain.unwrap_or_else(|| reason.into()));
             }
             let leader = self.leader.borrow().clone();
-            let answer = if let Leader::There { id, url, .. } = leader { forward((id, url)).await } else { here().await };
+            let answer = if let Leader::There { id, url, .. } = leader {
+                forward((id, url)).await
+            } else {
+                here().await
+            };
             match answer {
-                Answer::Done(Err(error @ StoreError::Unknown(_))) if is_repeatable => uncertain = Some(error),
+                Answer::Done(Err(error @ StoreError::Unknown(_))) if is_repeatable => {
+                    uncertain = Some(error)
+                }
                 // That a repeat was not applied says nothing of the first try.
                 Answer::Done(Err(error)) => return Err(uncertain.unwrap_or(error)),
                 Answer::Done(done) => return done,
@@ -191,25 +215,41 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    async fn forward<T: Sent>(&self, (id, url): (u64, String), kind: u8, bytes: usize, encode: impl FnOnce() -> Bytes) -> Answer<T> {
+    async fn forward<T: Sent>(
+        &self,
+        (id, url): (u64, String),
+        kind: u8,
+        bytes: usize,
+        encode: impl FnOnce() -> Bytes,
+    ) -> Answer<T> {
         let Some(_room) = self.budget.reserve(bytes as u64) else {
             return Answer::Done(Err(Reason::MemoryFull.into()));
         };
         match self.peers.call(id, &url, Purpose::Writes, kind, encode()).await {
             // The leader could not read the call, and has done nothing: it has an older version, which lacks this form of write.
-            Err(CallError::Rejected(reason)) => Answer::Done(Err(Reason::LeaderOutdated.caused_by(reason))),
+            Err(CallError::Rejected(reason)) => {
+                Answer::Done(Err(Reason::LeaderOutdated.caused_by(reason)))
+            }
             Ok(answer) => match decode_answer(&answer) {
                 Ok((answer, applied)) => {
                     // So that the client finds here what it wrote here, also by reads that ask no other node.
                     let mut here = self.state.applied();
                     let _ = timeout(CATCH_UP_MAX, here.wait_for(|here| *here >= applied)).await;
-                    if let Answer::Done(Err(error)) = answer { Answer::Done(Err(error.at_node(&url))) } else { answer }
+                    if let Answer::Done(Err(error)) = answer {
+                        Answer::Done(Err(error.at_node(&url)))
+                    } else {
+                        answer
+                    }
                 }
-                Err(error) => Answer::Done(Err(Reason::LeaderUnreachable.outcome_unknown(format!("its answer: {error}")))),
+                Err(error) => Answer::Done(Err(
+                    Reason::LeaderUnreachable.outcome_unknown(format!("its answer: {error}"))
+                )),
             },
             Err(CallError::NotSent(_)) => Answer::NotLeading,
             Err(CallError::Lost) if mutant::is("errors-mean-not-applied") => Answer::NotLeading,
-            Err(error @ CallError::Lost) => Answer::Done(Err(Reason::LeaderUnreachable.outcome_unknown(error))),
+            Err(error @ CallError::Lost) => {
+                Answer::Done(Err(Reason::LeaderUnreachable.outcome_unknown(error)))
+            }
         }
     }
 }

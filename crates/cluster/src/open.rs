@@ -28,8 +28,17 @@ pub const ELECTION_TIMEOUT_MS_DEFAULT: u64 = 1_000;
 ///
 /// # Errors
 /// See [`OpenError`].
-pub fn open_cluster(config: &EmbeddedConfig, clock: Arc<dyn Clock>, membership: Membership) -> Result<(Arc<dyn Store>, Accept), OpenError> {
-    open_cluster_with_timeout(config, clock, membership, Duration::from_millis(ELECTION_TIMEOUT_MS_DEFAULT))
+pub fn open_cluster(
+    config: &EmbeddedConfig,
+    clock: Arc<dyn Clock>,
+    membership: Membership,
+) -> Result<(Arc<dyn Store>, Accept), OpenError> {
+    open_cluster_with_timeout(
+        config,
+        clock,
+        membership,
+        Duration::from_millis(ELECTION_TIMEOUT_MS_DEFAULT),
+    )
 }
 
 /// Like [`open_cluster`], but with another election timeout.
@@ -47,10 +56,13 @@ pub fn open_cluster_with_timeout(
             "ACCEPT_LOSS is for a single node and changes nothing here: a node of a cluster that lost something has to be replaced"
         );
     }
-    let (engine, Opened { log, raft_log, applied, begins }) = open_member(config, MissingLog::Refuse)?;
+    let (engine, Opened { log, raft_log, applied, begins }) =
+        open_member(config, MissingLog::Refuse)?;
     let id = node_id(engine.id())?;
     if is_half_recovered(&engine, id) {
-        return Err(OpenError::Incomplete("a `kvstore cluster recover` was not finished here; run it again".into()));
+        return Err(OpenError::Incomplete(
+            "a `kvstore cluster recover` was not finished here; run it again".into(),
+        ));
     }
     match entry_id(applied).filter(|_| raft_log.is_new()) {
         Some(last) if begins => raft_log.begin_after(last, id),
@@ -58,8 +70,17 @@ pub fn open_cluster_with_timeout(
         Some(_) => return Err(log_is_missing(&config.data_dir)),
         None => {}
     }
-    let started = ClusterStore::start(id, (Arc::new(engine), log), config, membership, clock, Timing { election: election_timeout });
-    let (store, accept) = started.map_err(|error| error.downcast().unwrap_or_else(|error| OpenError::Other(error.to_string())))?;
+    let started = ClusterStore::start(
+        id,
+        (Arc::new(engine), log),
+        config,
+        membership,
+        clock,
+        Timing { election: election_timeout },
+    );
+    let (store, accept) = started.map_err(|error| {
+        error.downcast().unwrap_or_else(|error| OpenError::Other(error.to_string()))
+    })?;
     Ok((store, accept))
 }
 
@@ -84,33 +105,51 @@ struct Opened {
 }
 
 fn log_is_missing(root: &Path) -> OpenError {
-    OpenError::Incomplete(format!("the cluster's log in {} is missing. Nothing was changed. {ELSEWHERE}", root.join(RAFT).display()))
+    OpenError::Incomplete(format!(
+        "the cluster's log in {} is missing. Nothing was changed. {ELSEWHERE}",
+        root.join(RAFT).display()
+    ))
 }
 
-fn open_member(config: &EmbeddedConfig, missing_log: MissingLog) -> Result<(RocksEngine, Opened), OpenError> {
+fn open_member(
+    config: &EmbeddedConfig,
+    missing_log: MissingLog,
+) -> Result<(RocksEngine, Opened), OpenError> {
     let mut opened = None;
-    let engine = RocksEngine::open_member(config, &mut |LogOf { root, identity, applied, begins }| {
-        // The first start made it before it named the database. Also a node that has nothing in tables yet may have promised something.
-        if !begins
-            && root.join("CURRENT").exists()
-            && !root.join(RAFT).exists()
-            && (missing_log == MissingLog::Refuse || applied.number == 0)
-        {
-            return Err(log_is_missing(root));
-        }
-        let raft_log = RaftLog::open(&root.join(RAFT), identity, entry_id(applied).as_ref(), config.memory);
-        let raft_log = raft_log.map_err(|error| match error.kind() {
-            std::io::ErrorKind::InvalidData => {
-                OpenError::Damaged(format!("the cluster's log in {}: {error}. Nothing was changed. {ELSEWHERE}", root.join(RAFT).display()))
+    let engine =
+        RocksEngine::open_member(config, &mut |LogOf { root, identity, applied, begins }| {
+            // The first start made it before it named the database. Also a node that has nothing in tables yet may have promised something.
+            if !begins
+                && root.join("CURRENT").exists()
+                && !root.join(RAFT).exists()
+                && (missing_log == MissingLog::Refuse || applied.number == 0)
+            {
+                return Err(log_is_missing(root));
             }
-            _ => OpenError::Other(format!("the cluster's log can't be opened: {error}")),
+            let raft_log = RaftLog::open(
+                &root.join(RAFT),
+                identity,
+                entry_id(applied).as_ref(),
+                config.memory,
+            );
+            let raft_log = raft_log.map_err(|error| match error.kind() {
+                std::io::ErrorKind::InvalidData => OpenError::Damaged(format!(
+                    "the cluster's log in {}: {error}. Nothing was changed. {ELSEWHERE}",
+                    root.join(RAFT).display()
+                )),
+                _ => OpenError::Other(format!("the cluster's log can't be opened: {error}")),
+            })?;
+            let end =
+                FeedCursor { record: applied.number, run: applied.run, ..FeedCursor::default() };
+            let feed = Arc::new(ChangeFeed::new(
+                Arc::new(raft_log.clone()),
+                end,
+                config.budget.part(config.budget.limit() / 2),
+            ));
+            let log = Arc::new(QuorumLog::new(feed, raft_log.clone(), Arc::default()));
+            opened = Some(Opened { log: Arc::clone(&log), raft_log, applied, begins });
+            Ok(log)
         })?;
-        let end = FeedCursor { record: applied.number, run: applied.run, ..FeedCursor::default() };
-        let feed = Arc::new(ChangeFeed::new(Arc::new(raft_log.clone()), end, config.budget.part(config.budget.limit() / 2)));
-        let log = Arc::new(QuorumLog::new(feed, raft_log.clone(), Arc::default()));
-        opened = Some(Opened { log: Arc::clone(&log), raft_log, applied, begins });
-        Ok(log)
-    })?;
     Ok((engine, opened.ok_or_else(|| OpenError::Other("its log was not opened".into()))?))
 }
 
@@ -136,21 +175,28 @@ pub fn begin_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenError
 /// See [`OpenError`].
 pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(), OpenError> {
     must_exist(config)?;
-    let missing_log = if mutant::is("recover-cannot-be-repeated") { MissingLog::Refuse } else { MissingLog::UseTables };
+    let missing_log = if mutant::is("recover-cannot-be-repeated") {
+        MissingLog::Refuse
+    } else {
+        MissingLog::UseTables
+    };
     let (engine, Opened { log, raft_log, .. }) = open_member(config, missing_log)?;
     let before = node_id(engine.id())?;
     let other = |error: EngineError| OpenError::Other(error.to_string());
-    let (engine, id) = (Arc::new(engine), new_id().map_err(|error| OpenError::Other(error.to_string()))?);
+    let (engine, id) =
+        (Arc::new(engine), new_id().map_err(|error| OpenError::Other(error.to_string()))?);
     let replica: Arc<dyn Replica> = Arc::clone(&engine) as _;
-    let state = StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), Arc::clone(&log.proposals)).map_err(other)?;
+    let state =
+        StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), Arc::clone(&log.proposals))
+            .map_err(other)?;
     catch_up(&*replica, &raft_log, &state, u64::MAX)?;
     let url = url.map(str::to_owned).or_else(|| own_url(&state, before));
     let url = url.ok_or_else(|| OpenError::Other("it was never a part of a cluster".into()))?;
     let origin = cluster_name(log.feed.end().store);
     settle_alone(&*replica, alone(&id, &url)?, &config.data_dir)?;
-    engine
-        .begin_cluster(&id, &origin)
-        .map_err(|error| OpenError::Other(format!("{error}; mend that, and run `kvstore cluster recover` again")))
+    engine.begin_cluster(&id, &origin).map_err(|error| {
+        OpenError::Other(format!("{error}; mend that, and run `kvstore cluster recover` again"))
+    })
 }
 
 /// Checks the Raft log of a stopped node and returns the number of its entries. Pass this function to `check_embedded`.
@@ -164,5 +210,9 @@ pub fn check_log(dir: &Path, identity: &str, applied: RecordId) -> std::io::Resu
 /// A cluster begins with what is there, and not with nothing.
 fn must_exist(config: &EmbeddedConfig) -> Result<(), OpenError> {
     let (path, exists) = (config.data_dir.clone(), config.data_dir.join("IDENTITY").exists());
-    if exists { Ok(()) } else { Err(OpenError::Unusable { path, reason: "there is no store in it".into() }) }
+    if exists {
+        Ok(())
+    } else {
+        Err(OpenError::Unusable { path, reason: "there is no store in it".into() })
+    }
 }

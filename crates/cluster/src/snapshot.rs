@@ -29,7 +29,8 @@ use self::{
 use crate::{
     raft::{
         codec::{
-            MEMBERSHIP_NAME, decode_stored_membership, encode_stored_membership, encoded, put_log_id, put_vote, take_cast_vote, take_log_id,
+            MEMBERSHIP_NAME, decode_stored_membership, encode_stored_membership, encoded,
+            put_log_id, put_vote, take_cast_vote, take_log_id,
         },
         raft_log::RaftLog,
         raft_types::{LogId, SnapshotMeta, Types, Vote, entry_id},
@@ -66,17 +67,31 @@ impl Snapshots {
     /// Makes a copy. Blocks.
     pub(crate) fn copy(&self) -> io::Result<Copy> {
         create_private_dir(&self.dir)?;
-        let copy = Copy { path: self.dir.join(format!("snapshot-{:016x}", getrandom::u64().map_err(io::Error::other)?)) };
+        let copy = Copy {
+            path: self
+                .dir
+                .join(format!("snapshot-{:016x}", getrandom::u64().map_err(io::Error::other)?)),
+        };
         self.replica.checkpoint(&copy.path).map_err(io::Error::other)?;
         Ok(copy)
     }
 
     /// Sends a copy to a node, and gives that node's vote. Raft goes on with the entry after `announced`, so the log is held from there.
-    pub(crate) async fn send(&self, vote: Vote, announced: Option<LogId>, log: &RaftLog, mut to: Recipient<'_>) -> io::Result<Vote> {
+    pub(crate) async fn send(
+        &self,
+        vote: Vote,
+        announced: Option<LogId>,
+        log: &RaftLog,
+        mut to: Recipient<'_>,
+    ) -> io::Result<Vote> {
         // A checkpoint flushes the write buffers: none is made for a node that is away or has no room.
         to.reach().await?;
         let under_way = log.followers().begin_copy(announced);
-        let bytes = self.replica.disk().map_or(0, |disk| disk.used_bytes).saturating_sub(log.figures().bytes());
+        let bytes = self
+            .replica
+            .disk()
+            .map_or(0, |disk| disk.used_bytes)
+            .saturating_sub(log.figures().bytes());
         let sent = async {
             to.call(SNAPSHOT_OFFER, encoded(|out| out.put_varint(bytes)), 0).await?;
             self.transfer(vote, bytes, &to).await
@@ -99,12 +114,23 @@ impl Snapshots {
 
     async fn transfer(&self, vote: Vote, bytes: u64, to: &Recipient<'_>) -> io::Result<Vote> {
         if let Some(what) = self.replica.damage() {
-            return Err(io::Error::other(format!("this node is damaged ({what}), and gives no copy")));
+            return Err(io::Error::other(format!(
+                "this node is damaged ({what}), and gives no copy"
+            )));
         }
         let snapshots = self.clone();
-        let copy = Arc::new(tokio::task::spawn_blocking(move || snapshots.copy()).await.map_err(io::Error::other)??);
+        let copy = Arc::new(
+            tokio::task::spawn_blocking(move || snapshots.copy())
+                .await
+                .map_err(io::Error::other)??,
+        );
         let (node, entries) = (to.url, self.replica.applied().number);
-        tracing::info!(node, entries, bytes, "another node gets a copy of the contents: the log does not reach back to where it is");
+        tracing::info!(
+            node,
+            entries,
+            bytes,
+            "another node gets a copy of the contents: the log does not reach back to where it is"
+        );
         tokio::try_join!(copy.verify(&self.replica, CopyOrigin::ThisNode), to.send_files(&copy))?;
         let meta = tokio::task::block_in_place(|| self.meta_of(&copy))?;
         let mut end = Vec::new();
@@ -116,9 +142,16 @@ impl Snapshots {
     }
 
     fn meta_of(&self, copy: &Copy) -> io::Result<SnapshotMeta> {
-        let (applied, membership) = self.replica.look_into(&copy.path, MEMBERSHIP_NAME).map_err(io::Error::other)?;
-        let membership = membership.map(|bytes| decode_stored_membership(&bytes)).transpose().map_err(damaged)?;
-        Ok(SnapshotMeta { last_log_id: entry_id(applied), last_membership: membership.unwrap_or_default() })
+        let (applied, membership) =
+            self.replica.look_into(&copy.path, MEMBERSHIP_NAME).map_err(io::Error::other)?;
+        let membership = membership
+            .map(|bytes| decode_stored_membership(&bytes))
+            .transpose()
+            .map_err(damaged)?;
+        Ok(SnapshotMeta {
+            last_log_id: entry_id(applied),
+            last_membership: membership.unwrap_or_default(),
+        })
     }
 
     /// The snapshot that has come, once it is on disk and verified, and the vote of the node that sent it.
@@ -132,6 +165,12 @@ impl Snapshots {
             tracing::error!(%error, "a copy from another node fails its check, and is not installed");
             return Err(error);
         }
-        Ok((vote, Snapshot { meta: SnapshotMeta { last_log_id, last_membership }, snapshot: SnapshotData::Received(copy) }))
+        Ok((
+            vote,
+            Snapshot {
+                meta: SnapshotMeta { last_log_id, last_membership },
+                snapshot: SnapshotData::Received(copy),
+            },
+        ))
     }
 }

@@ -8,11 +8,12 @@ use kvstore_embedded::{
     replication::{CLOSE_MS_MAX, Reads, Replica},
 };
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, Held, MembershipChange, Reason, Status, Store, StoreError,
+    ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, Held, MembershipChange, Reason,
+    Status, Store, StoreError,
 };
 use kvstore_types::{
-    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
-    Revision, Timestamp, WriteBatch,
+    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
+    RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
 use tokio::{runtime::Runtime, sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -78,21 +79,48 @@ impl<E: Replica> ClusterStore<E> {
         clock: Arc<dyn Clock>,
         timing: Timing,
     ) -> io::Result<(Arc<Self>, Accept)> {
-        let (raft_log, log_ends) = (log.raft_log.clone(), Arc::new(LogEnds::open(&config.data_dir)));
-        let Membership { nodes, secret, secret_also, objection, listener_problem, connect } = membership;
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("raft").enable_all().build()?;
-        let peers = Arc::new(Peers::new(id, Secrets::new(&secret, secret_also.as_deref()), connect, timing.connect()));
-        let state =
-            StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&log.feed), Arc::clone(&log.proposals)).map_err(io::Error::other)?;
+        let (raft_log, log_ends) =
+            (log.raft_log.clone(), Arc::new(LogEnds::open(&config.data_dir)));
+        let Membership { nodes, secret, secret_also, objection, listener_problem, connect } =
+            membership;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .thread_name("raft")
+            .enable_all()
+            .build()?;
+        let peers = Arc::new(Peers::new(
+            id,
+            Secrets::new(&secret, secret_also.as_deref()),
+            connect,
+            timing.connect(),
+        ));
+        let state = StateMachine::new(
+            Arc::clone(&engine) as _,
+            Arc::clone(&log.feed),
+            Arc::clone(&log.proposals),
+        )
+        .map_err(io::Error::other)?;
         // The library would read 64 entries at once, however large they are.
-        catch_up(&*engine, &raft_log, &state, raft_log.committed_end()).map_err(io::Error::other)?;
+        catch_up(&*engine, &raft_log, &state, raft_log.committed_end())
+            .map_err(io::Error::other)?;
         let snapshots = Snapshots::new(Arc::clone(&engine) as _);
-        let network =
-            Network { peers: Arc::clone(&peers), snapshots: snapshots.clone(), log: raft_log.clone(), log_ends: Arc::clone(&log_ends) };
-        let made = Raft::new(id, timing.raft_config().map_err(io::Error::other)?, network, raft_log, state.clone());
+        let network = Network {
+            peers: Arc::clone(&peers),
+            snapshots: snapshots.clone(),
+            log: raft_log.clone(),
+            log_ends: Arc::clone(&log_ends),
+        };
+        let made = Raft::new(
+            id,
+            timing.raft_config().map_err(io::Error::other)?,
+            network,
+            raft_log,
+            state.clone(),
+        );
         // This may be a thread of another runtime, which must not wait for this one by itself.
         let raft = std::thread::scope(|scope| scope.spawn(|| runtime.block_on(made)).join());
-        let raft = raft.map_err(|_| io::Error::other("Raft panicked"))?.map_err(io::Error::other)?;
+        let raft =
+            raft.map_err(|_| io::Error::other("Raft panicked"))?.map_err(io::Error::other)?;
         log.connect(raft.clone(), runtime.handle().clone());
         let member = Arc::new(Member {
             id,
@@ -138,7 +166,8 @@ impl<E: Replica> ClusterStore<E> {
         member.spawn(Member::upkeep);
         member.spawn(Member::run_read_rounds);
         let (peers, handle) = (Arc::clone(&member.peers), handle.clone());
-        let accept: Accept = Arc::new(move |stream| drop(handle.spawn(Arc::clone(&peers).accept(stream))));
+        let accept: Accept =
+            Arc::new(move |stream| drop(handle.spawn(Arc::clone(&peers).accept(stream))));
         Ok((Arc::new(Self { member, runtime: Some(runtime) }), accept))
     }
 
@@ -161,11 +190,17 @@ impl<E: Replica> Member<E> {
     fn archive_role(&self) -> ArchiveRole {
         // A former leader whose disk has stalled learns about its successor only from the polls.
         let was_succeeded =
-            self.contacts.last_round().iter().any(|other| other.node.time.is_some() && other.node.term >= self.log.raft_log.term());
+            self.contacts.last_round().iter().any(|other| {
+                other.node.time.is_some() && other.node.term >= self.log.raft_log.term()
+            });
         let follows = was_succeeded || matches!(*self.leader.borrow(), Leader::There { .. });
         match self.own_writer() {
             Some(_) => ArchiveRole::Leader,
-            None if self.exclusion.refusal().is_some() || follows && !self.stopping.is_cancelled() => ArchiveRole::Follower,
+            None if self.exclusion.refusal().is_some()
+                || follows && !self.stopping.is_cancelled() =>
+            {
+                ArchiveRole::Follower
+            }
             None => ArchiveRole::Unknown,
         }
     }
@@ -173,14 +208,23 @@ impl<E: Replica> Member<E> {
 
 #[async_trait]
 impl<E: Replica> Store for ClusterStore<E> {
-    async fn read(&self, key: &Key, projection: Projection, consistency: Consistency) -> Result<Option<Entry>, StoreError> {
+    async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> Result<Option<Entry>, StoreError> {
         // Without its tokens, a diverged node could not serve the metrics that carry its alarm.
         let is_exempt = consistency == Consistency::Stale && key.is_of_access_document();
         let now = if is_exempt { self.now() } else { self.settle(consistency).await? };
         self.member.reads.read(key, projection, now).await
     }
 
-    async fn read_many(&self, keys: &[Key], consistency: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    async fn read_many(
+        &self,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
         let now = self.settle(consistency).await?;
         self.member.reads.read_many(keys, now).await
     }
@@ -196,10 +240,20 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn time(&self) -> Option<Timestamp> {
-        Some(self.member.clock.now().unwrap_or_else(|| self.member.clock.machine.now()).max(self.now()))
+        Some(
+            self.member
+                .clock
+                .now()
+                .unwrap_or_else(|| self.member.clock.machine.now())
+                .max(self.now()),
+        )
     }
 
-    async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError> {
+    async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Held<Page>, StoreError> {
         let now = self.settle(consistency).await?;
         self.member.reads.read_range(scan, now).await
     }
@@ -215,7 +269,8 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
         let member = Arc::downgrade(&self.member);
-        let role = move || member.upgrade().map_or(ArchiveRole::Unknown, |member| member.archive_role());
+        let role =
+            move || member.upgrade().map_or(ArchiveRole::Unknown, |member| member.archive_role());
         Arc::clone(&self.member.engine).archive_source(Box::new(role))
     }
 
@@ -230,10 +285,18 @@ impl<E: Replica> Store for ClusterStore<E> {
     fn changes_end(&self) -> Result<FeedCursor, StoreError> {
         let end = self.member.log.feed.end();
         // Without a cluster there is no history that a cursor could belong to.
-        self.member.exclusion.refusal().or((end.store == 0).then_some(Reason::NoLeader)).map_or(Ok(end), |reason| Err(reason.into()))
+        self.member
+            .exclusion
+            .refusal()
+            .or((end.store == 0).then_some(Reason::NoLeader))
+            .map_or(Ok(end), |reason| Err(reason.into()))
     }
 
-    async fn read_changes(&self, query: FeedQuery, wait: Duration) -> Result<Held<FeedPage>, StoreError> {
+    async fn read_changes(
+        &self,
+        query: FeedQuery,
+        wait: Duration,
+    ) -> Result<Held<FeedPage>, StoreError> {
         // The place may come from a node that is ahead of this one.
         if query.after.record > self.member.log.feed.end().record {
             self.member.pass_barrier().await?;
@@ -310,7 +373,12 @@ impl<E: Replica> Store for ClusterStore<E> {
     async fn failed(&self) -> String {
         // The state machine owns the sender, so the wait ends only with a failure.
         let mut failure = self.member.state.failure();
-        failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()).unwrap_or_default()
+        failure
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|reason| reason.clone())
+            .unwrap_or_default()
     }
 
     fn can_be_reopened(&self) -> bool {

@@ -7,14 +7,15 @@ use crate::{
     engine::{Engine, WriteAvailability},
 };
 
-const NO_LINKS: &str =
-    "the file system of the data directory has no hard links, which a backup is made with; `kvstore export` writes all entries to a file";
+const NO_LINKS: &str = "the file system of the data directory has no hard links, which a backup is made with; `kvstore export` writes all entries to a file";
 
 /// Refuses a checkpoint that the disk has no room for: memory is written to disk first, and what a copy holds on to can't be freed.
 pub(crate) fn check_room(engine: &impl Engine) -> Result<(), StoreError> {
     match engine.room() {
         WriteAvailability::Enough => Ok(()),
-        WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => Err(shortage.into()),
+        WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
+            Err(shortage.into())
+        }
         WriteAvailability::Damaged => Err(Reason::DataDamaged.into()),
     }
 }

@@ -46,7 +46,10 @@ impl ClockRecord {
         let (certain, latest) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
         let latest = latest.try_into().map_err(|_| DecodeError::OutOfRange)?;
         let certain = Timestamp::from_micros(i64::from_le_bytes(*certain));
-        Ok(Self { certain: (certain != Timestamp::ZERO).then_some(certain), latest: Timestamp::from_micros(i64::from_le_bytes(latest)) })
+        Ok(Self {
+            certain: (certain != Timestamp::ZERO).then_some(certain),
+            latest: Timestamp::from_micros(i64::from_le_bytes(latest)),
+        })
     }
 }
 
@@ -91,7 +94,11 @@ const fn moved(time: Timestamp, micros: i64) -> Timestamp {
 impl ClockDiscipline {
     /// Judges the clock at a start. Says at which time store time begins: before the last stamp only if a clock that was on trial turned
     /// out to be wrong.
-    pub(crate) fn start(clock: Arc<dyn Clock>, last: Position, saved: ClockRecord) -> (Self, Timestamp) {
+    pub(crate) fn start(
+        clock: Arc<dyn Clock>,
+        last: Position,
+        saved: ClockRecord,
+    ) -> (Self, Timestamp) {
         let (machine, certain) = (clock.wall(), saved.certain.unwrap_or(last.stamp));
         let was_wrong = saved.certain.is_some() && micros_between(machine, last.stamp) > DOUBT;
         let time = machine.max(if was_wrong { certain } else { last.stamp });
@@ -179,7 +186,9 @@ impl ClockDiscipline {
 
     /// Whether an expired entry may be removed: not if it might not have expired by the right clock.
     pub(crate) fn may_remove(&self, due: &ExpiredEntry) -> bool {
-        self.trial.as_ref().is_none_or(|trial| due.revision > trial.before || due.expires_at <= trial.certain)
+        self.trial
+            .as_ref()
+            .is_none_or(|trial| due.revision > trial.before || due.expires_at <= trial.certain)
     }
 }
 

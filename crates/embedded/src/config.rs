@@ -3,7 +3,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use kvstore_storage::{Budget, MemoryPlan, limits::RECLAIM_INTERVAL_MS};
-use kvstore_types::limits::{CHANGES_KEPT_BYTES_DEFAULT, CHANGES_KEPT_HOURS_DEFAULT, FREE_SPACE_FLOOR_BYTES_DEFAULT, MEMORY_MB_DEFAULT};
+use kvstore_types::limits::{
+    CHANGES_KEPT_BYTES_DEFAULT, CHANGES_KEPT_HOURS_DEFAULT, FREE_SPACE_FLOOR_BYTES_DEFAULT,
+    MEMORY_MB_DEFAULT,
+};
 
 /// Which changes are kept beyond those that a start may have to replay: the newest, as far as both limits go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +19,10 @@ pub struct ChangesKept {
 
 impl Default for ChangesKept {
     fn default() -> Self {
-        Self { bytes: CHANGES_KEPT_BYTES_DEFAULT, age: Duration::from_secs(CHANGES_KEPT_HOURS_DEFAULT * 3_600) }
+        Self {
+            bytes: CHANGES_KEPT_BYTES_DEFAULT,
+            age: Duration::from_secs(CHANGES_KEPT_HOURS_DEFAULT * 3_600),
+        }
     }
 }
 

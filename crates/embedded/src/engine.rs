@@ -12,7 +12,8 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_storage::{ArchiveRole, ArchiveSource, EngineError, Held, Position, Shortage};
 use kvstore_types::{
-    Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, Value, WriteBatch,
+    Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Revision, Timestamp, Value, WriteBatch,
 };
 
 use crate::log::change_feed::ChangeFeed;
@@ -96,18 +97,36 @@ pub trait Engine: Send + Sync + 'static {
     /// # Errors
     /// An outer [`EngineError::Write`] means that the write or sync failed: whether any of the group will be found after a restart is
     /// unknown. After any other outer error nothing was written. An inner error is that batch's alone, and it was not applied.
-    fn apply(&self, group: &[Proposal], proposed: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError>;
+    fn apply(
+        &self,
+        group: &[Proposal],
+        proposed: Timestamp,
+    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError>;
 
     /// Deletes entries that are still the expired ones named, and idempotency records that had ended at `certain`, in one atomic write with
     /// its own stamp. Errors are as for `apply`.
-    fn reclaim(&self, due: &[ExpiredEntry], certain: Timestamp, proposed: Timestamp) -> Result<ReclaimCounts, EngineError>;
+    fn reclaim(
+        &self,
+        due: &[ExpiredEntry],
+        certain: Timestamp,
+        proposed: Timestamp,
+    ) -> Result<ReclaimCounts, EngineError>;
 
     /// Restores entries as [`kvstore_types::evaluate_restore`] decides, in one atomic write. Errors are as for `apply`.
-    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp) -> Result<RestoreOutcome, EngineError>;
+    fn restore(
+        &self,
+        batch: &RestoreBatch,
+        proposed: Timestamp,
+    ) -> Result<RestoreOutcome, EngineError>;
 
     /// Expired entries at this store time in their order, from the first `after` one that was seen before. What was deleted before that one is
     /// not gone through again.
-    fn due(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError>;
+    fn due(
+        &self,
+        after: Option<&ExpiredEntry>,
+        now: Timestamp,
+        limit: usize,
+    ) -> Result<Vec<ExpiredEntry>, EngineError>;
 
     /// Sets the last stamp, also back, in one synced write with `meta`: for a clock that turned out to be wrong.
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError>;
@@ -116,29 +135,53 @@ pub trait Engine: Send + Sync + 'static {
     ///
     /// # Errors
     /// A read failed, or would block, or the budget is used up.
-    fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError>;
+    fn get(
+        &self,
+        key: &Key,
+        projection: Projection,
+        now: Timestamp,
+        tier: ReadTier,
+    ) -> Result<Option<Entry>, EngineError>;
 
     /// Shows the small values that the entry cache has, up to the first key that needs [`Self::get`], and counts them. `None` where `show`
     /// wants no more.
-    fn show_cached(&self, _keys: &[&str], _now: Timestamp, _show: &mut kvstore_storage::ShowValue<'_>) -> Option<usize> {
+    fn show_cached(
+        &self,
+        _keys: &[&str],
+        _now: Timestamp,
+        _show: &mut kvstore_storage::ShowValue<'_>,
+    ) -> Option<usize> {
         Some(0)
     }
 
     /// Loads what `apply` would otherwise read for this batch.
-    fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError>;
+    fn prefetch(
+        &self,
+        batch: &WriteBatch,
+        tier: ReadTier,
+    ) -> Result<PrefetchedHeaders, EngineError>;
 
     /// Reads many keys from one snapshot, at this store time or at that of the last write in the snapshot, whichever is later: the write may
     /// rest on one of the entries having expired.
     ///
     /// # Errors
     /// A read failed, the values are more than an answer may hold, or the budget is used up.
-    fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, EngineError>;
+    fn get_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+    ) -> Result<Held<Vec<Option<Entry>>>, EngineError>;
 
     /// The same from what this tier has.
     ///
     /// # Errors
     /// As for [`Self::get_many`], or it would block.
-    fn get_many_from_memory(&self, _keys: &[Key], _now: Timestamp, _tier: ReadTier) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+    fn get_many_from_memory(
+        &self,
+        _keys: &[Key],
+        _now: Timestamp,
+        _tier: ReadTier,
+    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
         Err(EngineError::WouldBlock)
     }
 
@@ -146,7 +189,12 @@ pub trait Engine: Send + Sync + 'static {
     ///
     /// # Errors
     /// A read failed, or would block, or the budget has no room for the first entry.
-    fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier) -> Result<Held<Page>, EngineError>;
+    fn read_range(
+        &self,
+        scan: &RangeQuery,
+        now: Timestamp,
+        tier: ReadTier,
+    ) -> Result<Held<Page>, EngineError>;
 
     /// The position after the last applied group.
     fn position(&self) -> Position;

@@ -49,8 +49,10 @@ impl ExpirySweeper {
         let signal = Arc::new(StopSignal::default());
         let mut thread = None;
         if let Some(every) = every {
-            let mut keeper = SweeperThread::new(engine, committer, time, discipline, Arc::clone(&signal));
-            let run = move || while keeper.signal.wait(every) && keeper.keep_house(every).is_some() {};
+            let mut keeper =
+                SweeperThread::new(engine, committer, time, discipline, Arc::clone(&signal));
+            let run =
+                move || while keeper.signal.wait(every) && keeper.keep_house(every).is_some() {};
             thread = Some(std::thread::Builder::new().name("expiry-sweeper".into()).spawn(run)?);
         }
         Ok(Self { signal, thread: Mutex::new(thread) })
@@ -86,8 +88,17 @@ impl<E: Engine> SweeperThread<E> {
         discipline: Option<ClockDiscipline>,
         signal: Arc<StopSignal>,
     ) -> Self {
-        let (engine, committer, time) = (Arc::downgrade(engine), Arc::downgrade(committer), Arc::clone(time));
-        Self { engine, committer, time, signal, discipline, last: None, started_over: Instant::now() }
+        let (engine, committer, time) =
+            (Arc::downgrade(engine), Arc::downgrade(committer), Arc::clone(time));
+        Self {
+            engine,
+            committer,
+            time,
+            signal,
+            discipline,
+            last: None,
+            started_over: Instant::now(),
+        }
     }
 
     /// `None` once the store is gone, or is to end.
@@ -129,7 +140,8 @@ impl<E: Engine> SweeperThread<E> {
             (self.last, self.started_over) = (None, Instant::now());
         }
         let now = self.time.now();
-        let limit = (committer.take_written() * RECLAIM_ITEMS_PER_WRITTEN).max(RECLAIM_TURN_ITEMS_MIN);
+        let limit =
+            (committer.take_written() * RECLAIM_ITEMS_PER_WRITTEN).max(RECLAIM_TURN_ITEMS_MIN);
         let mut due = match engine.due(self.last.as_ref(), now, limit) {
             Ok(due) => due,
             Err(error) => return Some(Err(error)),
@@ -138,7 +150,9 @@ impl<E: Engine> SweeperThread<E> {
         if let Some(last) = due.last() {
             self.last = Some(last.clone());
         }
-        due.retain(|due| self.discipline.as_ref().is_none_or(|discipline| discipline.may_remove(due)));
+        due.retain(|due| {
+            self.discipline.as_ref().is_none_or(|discipline| discipline.may_remove(due))
+        });
         let certain = self.discipline.as_ref().map_or(now, |discipline| discipline.certain(now));
         let time = Arc::clone(&self.time);
         let reclaimed = self.in_turn(&committer, move || {

@@ -58,7 +58,10 @@ mod tests {
         assert_eq!(queue.remove(places[1]), Some("b"));
         assert_eq!(queue.remove(places[1]), None, "it has left already");
         assert_eq!(queue.pop_if(|job| *job == "c"), None, "it is not the first");
-        assert_eq!(std::iter::from_fn(|| queue.pop_if(|_| true)).collect::<Vec<_>>(), ["a", "c", "d"]);
+        assert_eq!(
+            std::iter::from_fn(|| queue.pop_if(|_| true)).collect::<Vec<_>>(),
+            ["a", "c", "d"]
+        );
         assert_eq!(queue.remove(places[3]), None, "its turn has come");
         assert!(queue.is_empty());
     }

@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use kvstore_storage::{BackupError, EngineError, LogRecord, OpenError, RestorePoint, RestoreSink, permissions::give_to_owner};
+use kvstore_storage::{
+    BackupError, EngineError, LogRecord, OpenError, RestorePoint, RestoreSink,
+    permissions::give_to_owner,
+};
 use kvstore_types::Revision;
 
 use crate::{
@@ -60,7 +63,8 @@ impl<T: Tables> ArchiveRestore<T> {
         replay.map_or(Ok(()), Replay::finish).map_err(start_error)?;
         let access_document = read_only::access_document::<T>(&target.database())?;
         // The archive knows nothing of an earlier restore that was served without it. The random offset keeps the two stores apart.
-        let offset = getrandom::u64().map_err(|error| unwritable(io::Error::other(error)))? % RESTORED_REVISIONS_RANDOM_MAX;
+        let offset = getrandom::u64().map_err(|error| unwritable(io::Error::other(error)))?
+            % RESTORED_REVISIONS_RANDOM_MAX;
         let lineage = Lineage {
             continued: Some(point.record),
             abandoned: point.abandoned,
@@ -71,7 +75,10 @@ impl<T: Tables> ArchiveRestore<T> {
         let end = AppliedPosition { record: point.record.number, position: point.position };
         let identity = target.finish(&point.store, end, &lineage).map_err(unwritable)?;
         let opened = open_once::<T>(&root);
-        give_to_owner(&root).map_err(|error| OpenError::Unusable { path: root.clone(), reason: error.to_string() })?;
+        give_to_owner(&root).map_err(|error| OpenError::Unusable {
+            path: root.clone(),
+            reason: error.to_string(),
+        })?;
         Ok(opened.map(|()| Restored { identity, position: point.position, access_document })?)
     }
 }
@@ -87,14 +94,22 @@ impl<T: Tables> RestoreSink for ArchiveRestore<T> {
         let replay = match &mut self.replay {
             Some(replay) => replay,
             None => {
-                let tables = T::open(&self.target.database(), &self.target.directory(), &EmbeddedConfig::new(&self.root), None);
+                let tables = T::open(
+                    &self.target.database(),
+                    &self.target.directory(),
+                    &EmbeddedConfig::new(&self.root),
+                    None,
+                );
                 let tables = tables.map_err(io::Error::other)?;
                 let tip = stored_tip(&tables).map_err(io::Error::other)?;
                 self.replay.insert(Replay { tables, tip, batch: WriteSet::default() })
             }
         };
         if record.id.number != replay.tip.record.number + 1 {
-            return Err(io::Error::other(format!("record {} follows record {}", record.id.number, replay.tip.record.number)));
+            return Err(io::Error::other(format!(
+                "record {} follows record {}",
+                record.id.number, replay.tip.record.number
+            )));
         }
         replay.apply(record).map_err(io::Error::other)
     }
@@ -108,16 +123,28 @@ struct Replay<T> {
 }
 
 impl<T: Tables> Replay<T> {
-    fn apply(&mut self, LogRecord { id, heads, values, .. }: &LogRecord) -> Result<(), EngineError> {
+    fn apply(
+        &mut self,
+        LogRecord { id, heads, values, .. }: &LogRecord,
+    ) -> Result<(), EngineError> {
         let record = if heads.is_empty() {
-            CommitRecord { position: self.tip.position, request_bytes: self.tip.request_bytes, ..CommitRecord::default() }
+            CommitRecord {
+                position: self.tip.position,
+                request_bytes: self.tip.request_bytes,
+                ..CommitRecord::default()
+            }
         } else {
             CommitRecord::decode(heads, values.clone())?
         };
-        self.tip = Tip { position: record.position, record: *id, request_bytes: record.request_bytes };
+        self.tip =
+            Tip { position: record.position, record: *id, request_bytes: record.request_bytes };
         self.batch.add_record(&record, self.tip);
         for change in &record.keys {
-            let entry = if let After::Put(header, value) = &change.after { Some((*header, value.clone())) } else { None };
+            let entry = if let After::Put(header, value) = &change.after {
+                Some((*header, value.clone()))
+            } else {
+                None
+            };
             self.batch.add_key(change, Arc::new(KeyState::uncached(entry)));
         }
         if self.batch.bytes() >= BATCH_BYTES { self.write_batch() } else { Ok(()) }
@@ -133,7 +160,9 @@ impl<T: Tables> Replay<T> {
         self.write_batch()?;
         for _ in 0..FLUSHES_MAX {
             self.tables.flush(true)?;
-            if decode_tip(self.tables.get_flushed(Table::Meta, POSITION)?.as_deref())?.record == self.tip.record {
+            if decode_tip(self.tables.get_flushed(Table::Meta, POSITION)?.as_deref())?.record
+                == self.tip.record
+            {
                 return Ok(());
             }
         }
@@ -142,6 +171,9 @@ impl<T: Tables> Replay<T> {
 }
 
 fn open_once<T: Tables>(root: &Path) -> Result<(), OpenError> {
-    let config = EmbeddedConfig { changes_kept: ChangesKept { bytes: 0, age: Duration::ZERO }, ..EmbeddedConfig::new(root) };
+    let config = EmbeddedConfig {
+        changes_kept: ChangesKept { bytes: 0, age: Duration::ZERO },
+        ..EmbeddedConfig::new(root)
+    };
     DurableEngine::<T>::open(&config)?.flush().map_err(|error| OpenError::Other(error.to_string()))
 }

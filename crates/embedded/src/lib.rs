@@ -41,7 +41,8 @@ mod writer;
 pub use config::{ChangesKept, EmbeddedConfig};
 pub use data_dir::{Restored, Tokens, data_directory::DataDirectory};
 pub use engine::{
-    Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts, RoleOfNode, WriteAvailability,
+    Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts,
+    RoleOfNode, WriteAvailability,
 };
 pub use from_archive::ArchiveRestore;
 pub use limits::CHECK_MEMORY_MB;
@@ -49,9 +50,10 @@ pub use log::change_feed::ChangeFeed;
 #[cfg(feature = "mutants")]
 pub use mutant::mutate;
 pub use open::{
-    CheckLog, DATA_FORMAT, archive_names, archive_place, begin_restore, check_database, check_embedded, holds_store, identify, last_record,
-    last_write, open_embedded, open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_within, read_position,
-    restore_embedded, restore_point, trims_at_once,
+    CheckLog, DATA_FORMAT, archive_names, archive_place, begin_restore, check_database,
+    check_embedded, holds_store, identify, last_record, last_write, open_embedded,
+    open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_within,
+    read_position, restore_embedded, restore_point, trims_at_once,
 };
 pub use tables::{ReadMode, Span, Table, Tables};
 pub use write_back::write_set::WriteSet;

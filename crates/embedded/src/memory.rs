@@ -10,13 +10,15 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_storage::{Allowance, Budget, EngineError, Held, Position, ValueShare};
 use kvstore_types::{
-    Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp, Value, WriteBatch,
-    evaluate_restore, next_stamp,
+    Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Timestamp, Value, WriteBatch, evaluate_restore, next_stamp,
 };
 use parking_lot::RwLock;
 
 use self::contents::{Contents, value_len};
-use crate::engine::{Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts};
+use crate::engine::{
+    Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts,
+};
 
 #[derive(Debug, Default)]
 pub(crate) struct MemoryEngine {
@@ -36,17 +38,28 @@ impl Engine for MemoryEngine {
         "memory"
     }
 
-    fn apply(&self, group: &[Proposal], proposed: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+    fn apply(
+        &self,
+        group: &[Proposal],
+        proposed: Timestamp,
+    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let mut contents = self.contents.write();
         Ok(group.iter().map(|proposal| Ok(contents.apply(&proposal.batch, proposed))).collect())
     }
 
-    fn reclaim(&self, due: &[ExpiredEntry], certain: Timestamp, proposed: Timestamp) -> Result<ReclaimCounts, EngineError> {
+    fn reclaim(
+        &self,
+        due: &[ExpiredEntry],
+        certain: Timestamp,
+        proposed: Timestamp,
+    ) -> Result<ReclaimCounts, EngineError> {
         let mut contents = self.contents.write();
         let stamp = next_stamp(contents.position.stamp, proposed);
         let mut entries = 0;
         for ExpiredEntry { key, revision, .. } in due {
-            let ended = |(header, _): &(Header, Value)| header.revision == *revision && !header.is_live(stamp);
+            let ended = |(header, _): &(Header, Value)| {
+                header.revision == *revision && !header.is_live(stamp)
+            };
             if contents.entries.get(key).is_some_and(ended) {
                 contents.entries.remove(key);
                 entries += 1;
@@ -59,9 +72,17 @@ impl Engine for MemoryEngine {
         Ok(ReclaimCounts { entries, requests })
     }
 
-    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp) -> Result<RestoreOutcome, EngineError> {
+    fn restore(
+        &self,
+        batch: &RestoreBatch,
+        proposed: Timestamp,
+    ) -> Result<RestoreOutcome, EngineError> {
         let mut contents = self.contents.write();
-        let current: Vec<_> = batch.items().iter().map(|item| contents.entries.get(&item.key).map(|(header, _)| *header)).collect();
+        let current: Vec<_> = batch
+            .items()
+            .iter()
+            .map(|item| contents.entries.get(&item.key).map(|(header, _)| *header))
+            .collect();
         let Position { revision, stamp } = contents.position;
         let done = evaluate_restore(batch, &current, revision, stamp, proposed);
         for item in done.entries {
@@ -71,7 +92,12 @@ impl Engine for MemoryEngine {
         Ok(done.outcome)
     }
 
-    fn due(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError> {
+    fn due(
+        &self,
+        after: Option<&ExpiredEntry>,
+        now: Timestamp,
+        limit: usize,
+    ) -> Result<Vec<ExpiredEntry>, EngineError> {
         let contents = self.contents.read();
         let expired = contents.entries.iter().filter_map(|(key, (header, _))| {
             let expires_at = header.expires_at.filter(|at| *at <= now)?;
@@ -86,18 +112,32 @@ impl Engine for MemoryEngine {
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> {
         let mut contents = self.contents.write();
         contents.position.stamp = stamp;
-        contents.meta.extend(meta.iter().map(|(name, value)| ((*name).to_owned(), Bytes::copy_from_slice(value))));
+        contents.meta.extend(
+            meta.iter().map(|(name, value)| ((*name).to_owned(), Bytes::copy_from_slice(value))),
+        );
         Ok(())
     }
 
-    fn get(&self, key: &Key, projection: Projection, now: Timestamp, _tier: ReadTier) -> Result<Option<Entry>, EngineError> {
-        let Some(mut entry) = self.contents.read().get(key, projection, now) else { return Ok(None) };
+    fn get(
+        &self,
+        key: &Key,
+        projection: Projection,
+        now: Timestamp,
+        _tier: ReadTier,
+    ) -> Result<Option<Entry>, EngineError> {
+        let Some(mut entry) = self.contents.read().get(key, projection, now) else {
+            return Ok(None);
+        };
         let share = ValueShare::take(&self.budget, key, value_len(&entry))?;
         entry.value = entry.value.map(|value| share.hold(value));
         Ok(Some(entry))
     }
 
-    fn prefetch(&self, batch: &WriteBatch, _tier: ReadTier) -> Result<PrefetchedHeaders, EngineError> {
+    fn prefetch(
+        &self,
+        batch: &WriteBatch,
+        _tier: ReadTier,
+    ) -> Result<PrefetchedHeaders, EngineError> {
         let contents = self.contents.read();
         Ok(PrefetchedHeaders {
             generation: 0,
@@ -107,7 +147,11 @@ impl Engine for MemoryEngine {
         })
     }
 
-    fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+    fn get_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
         let (contents, mut room) = (self.contents.read(), Allowance::of(&self.budget));
         let now = now.max(contents.position.stamp);
         let mut entries = Vec::with_capacity(keys.len());
@@ -119,7 +163,12 @@ impl Engine for MemoryEngine {
         Ok(room.hold(entries))
     }
 
-    fn read_range(&self, scan: &RangeQuery, now: Timestamp, _tier: ReadTier) -> Result<Held<Page>, EngineError> {
+    fn read_range(
+        &self,
+        scan: &RangeQuery,
+        now: Timestamp,
+        _tier: ReadTier,
+    ) -> Result<Held<Page>, EngineError> {
         let (contents, mut room) = (self.contents.read(), Allowance::of(&self.budget));
         let page = contents.read_range(scan, now.max(contents.position.stamp), &mut room)?;
         Ok(room.hold(page))
@@ -139,6 +188,9 @@ impl Engine for MemoryEngine {
 
     fn stats(&self) -> EngineStats {
         let contents = self.contents.read();
-        vec![("entries", contents.entries.len() as f64), ("idempotency_record_bytes", contents.records.bytes() as f64)]
+        vec![
+            ("entries", contents.entries.len() as f64),
+            ("idempotency_record_bytes", contents.records.bytes() as f64),
+        ]
     }
 }

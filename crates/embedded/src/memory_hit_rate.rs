@@ -30,7 +30,8 @@ impl Default for MemoryHitRate {
 impl MemoryHitRate {
     #[inline]
     pub(crate) fn is_worth_asking(&self) -> bool {
-        self.share.load(Ordering::Relaxed) >= WORTH || self.passed_over.fetch_add(1, Ordering::Relaxed) % TRY_EVERY == TRY_EVERY - 1
+        self.share.load(Ordering::Relaxed) >= WORTH
+            || self.passed_over.fetch_add(1, Ordering::Relaxed) % TRY_EVERY == TRY_EVERY - 1
     }
 
     #[inline]

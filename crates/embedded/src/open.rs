@@ -2,7 +2,9 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use kvstore_storage::{BackupDir, BackupError, Budget, Clock, OpenError, Position, RestorePoint, Store};
+use kvstore_storage::{
+    BackupDir, BackupError, Budget, Clock, OpenError, Position, RestorePoint, Store,
+};
 use kvstore_types::{Revision, Timestamp};
 
 use crate::{
@@ -30,14 +32,21 @@ pub use crate::{
 ///
 /// # Errors
 /// See [`OpenError`]; nothing is changed on disk then.
-pub fn open_embedded(config: &EmbeddedConfig, clock: Arc<dyn Clock>) -> Result<Arc<dyn Store>, OpenError> {
+pub fn open_embedded(
+    config: &EmbeddedConfig,
+    clock: Arc<dyn Clock>,
+) -> Result<Arc<dyn Store>, OpenError> {
     open_embedded_on::<RocksTables>(config, clock)
 }
 
 /// The same on the tables of any storage engine.
-pub fn open_embedded_on<T: Tables>(config: &EmbeddedConfig, clock: Arc<dyn Clock>) -> Result<Arc<dyn Store>, OpenError> {
+pub fn open_embedded_on<T: Tables>(
+    config: &EmbeddedConfig,
+    clock: Arc<dyn Clock>,
+) -> Result<Arc<dyn Store>, OpenError> {
     let engine = DurableEngine::<T>::open(config)?;
-    let store = Embedded::start(engine, clock, config.reclaim_every).map_err(|error| OpenError::Other(error.to_string()))?;
+    let store = Embedded::start(engine, clock, config.reclaim_every)
+        .map_err(|error| OpenError::Other(error.to_string()))?;
     Ok(store)
 }
 
@@ -45,7 +54,10 @@ pub fn open_embedded_on<T: Tables>(config: &EmbeddedConfig, clock: Arc<dyn Clock
 ///
 /// # Errors
 /// The system gives no thread.
-pub fn open_memory(clock: Arc<dyn Clock>, reclaim_every: Option<Duration>) -> std::io::Result<Arc<dyn Store>> {
+pub fn open_memory(
+    clock: Arc<dyn Clock>,
+    reclaim_every: Option<Duration>,
+) -> std::io::Result<Arc<dyn Store>> {
     let store = Embedded::start(MemoryEngine::default(), clock, reclaim_every)?;
     Ok(store)
 }
@@ -54,7 +66,10 @@ pub fn open_memory(clock: Arc<dyn Clock>, reclaim_every: Option<Duration>) -> st
 ///
 /// # Errors
 /// The system gives no thread.
-pub fn open_memory_within(budget: Budget, clock: Arc<dyn Clock>) -> std::io::Result<Arc<dyn Store>> {
+pub fn open_memory_within(
+    budget: Budget,
+    clock: Arc<dyn Clock>,
+) -> std::io::Result<Arc<dyn Store>> {
     let store = Embedded::start(MemoryEngine::within(budget), clock, None)?;
     Ok(store)
 }
@@ -91,7 +106,9 @@ pub fn restore_embedded(
     let position = reached.position;
     if position.revision < backup.manifest().revision() {
         let (found, promised) = (position.revision, backup.manifest().revision());
-        return Err(BackupError::Damaged(format!("it ends at revision {found}, and was written with {promised}")));
+        return Err(BackupError::Damaged(format!(
+            "it ends at revision {found}, and was written with {promised}"
+        )));
     }
     backup.copy_to(&target.database(), progress)?;
     let access_document = read_only::access_document::<RocksTables>(&target.database())?;
@@ -126,7 +143,12 @@ pub fn archive_names(data_dir: &Path) -> Vec<String> {
 /// is in use, and for one that cannot be read. Blocks.
 #[must_use]
 pub fn last_record(data_dir: &Path) -> Option<(RecordId, Revision)> {
-    check_identity(data_dir, &std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?, Some(Owner::Node)).ok()?;
+    check_identity(
+        data_dir,
+        &std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?,
+        Some(Owner::Node),
+    )
+    .ok()?;
     read_only::last_record::<RocksTables>(data_dir)
 }
 
@@ -135,7 +157,8 @@ pub fn last_record(data_dir: &Path) -> Option<(RecordId, Revision)> {
 pub fn restore_point(data_dir: &Path) -> Option<RestorePoint> {
     let text = std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?;
     let (lineage, mut point) = (Lineage::parse(&text), RestorePoint::default());
-    (point.record, point.position.revision, point.abandoned) = (lineage.continued?, restored_at(&text)?, lineage.abandoned);
+    (point.record, point.position.revision, point.abandoned) =
+        (lineage.continued?, restored_at(&text)?, lineage.abandoned);
     Some(point)
 }
 

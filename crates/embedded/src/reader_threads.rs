@@ -162,7 +162,10 @@ impl PoolState {
 
     fn start_thread(self: &Arc<Self>, name: String) -> std::io::Result<()> {
         let shared = Arc::clone(self);
-        std::thread::Builder::new().name(name.clone()).spawn(move || shared.work_off(name)).map(drop)
+        std::thread::Builder::new()
+            .name(name.clone())
+            .spawn(move || shared.work_off(name))
+            .map(drop)
     }
 
     fn work_off(self: &Arc<Self>, name: String) {
@@ -176,7 +179,8 @@ impl PoolState {
                     sleeper.notify_one();
                 }
                 // A panic is the caller's, who sees the read break off; the thread goes on.
-                let bytes = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or(0);
+                let bytes =
+                    std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or(0);
                 if bytes > LARGE_BYTES && self.start_thread(name.clone()).is_ok() {
                     return;
                 }
@@ -199,7 +203,9 @@ mod tests {
     #[tokio::test]
     async fn a_read_that_panics_is_an_error_and_the_thread_goes_on() {
         let readers = ReaderThreads::start("test", 1).expect("a thread");
-        let broken = readers.run(|_| 0, || -> Result<(), EngineError> { panic!("a read that panics") }).await;
+        let broken = readers
+            .run(|_| 0, || -> Result<(), EngineError> { panic!("a read that panics") })
+            .await;
         assert!(matches!(broken, Err(StoreError::Read(_))), "{broken:?}");
         assert_eq!(readers.run(|_| 0, || Ok(7)).await.expect("an answer"), 7);
     }
@@ -209,7 +215,11 @@ mod tests {
         let readers = ReaderThreads::start("test", 1).expect("a thread");
         let read = |size: fn(&_) -> u64| readers.run(size, || Ok(std::thread::current().id()));
         let first = read(|_| LARGE_BYTES).await.expect("an answer");
-        assert_eq!(read(|_| LARGE_BYTES + 1).await.expect("an answer"), first, "it goes on after what is not large");
+        assert_eq!(
+            read(|_| LARGE_BYTES + 1).await.expect("an answer"),
+            first,
+            "it goes on after what is not large"
+        );
         assert_ne!(read(|_| 0).await.expect("an answer"), first);
     }
 
@@ -230,7 +240,10 @@ mod tests {
                 )
             };
             let all = futures_util::future::try_join_all((0..THREADS).map(|_| one()));
-            timeout(Duration::from_secs(10), all).await.expect("none waits for another's end").expect("no error");
+            timeout(Duration::from_secs(10), all)
+                .await
+                .expect("none waits for another's end")
+                .expect("no error");
         }
     }
 
@@ -239,19 +252,28 @@ mod tests {
     fn simulate(clients: usize, patience: usize) -> (f64, usize) {
         const TICKS: usize = 6_000;
         let (mut queue, mut at_disk) = (ReadQueue::default(), std::collections::VecDeque::new());
-        let ask = |queue: &mut ReadQueue, client: usize, now: usize| (queue.jobs.push(Box::new(move || client as u64)), now);
+        let ask = |queue: &mut ReadQueue, client: usize, now: usize| {
+            (queue.jobs.push(Box::new(move || client as u64)), now)
+        };
         let age = |client| (clients - client) * clients.min(patience) / clients;
-        let mut asked: Vec<_> = (0..clients).map(|client| ask(&mut queue, client, patience - age(client))).collect();
+        let mut asked: Vec<_> =
+            (0..clients).map(|client| ask(&mut queue, client, patience - age(client))).collect();
         let (mut in_time, mut longest) = (0, 0);
         for now in patience..patience + TICKS {
-            for (client, read) in asked.iter_mut().enumerate().skip(1).filter(|(_, (_, since))| now - since >= patience) {
+            for (client, read) in asked
+                .iter_mut()
+                .enumerate()
+                .skip(1)
+                .filter(|(_, (_, since))| now - since >= patience)
+            {
                 queue.abandon(read.0);
                 *read = ask(&mut queue, client, now);
             }
             let client = queue.next().expect("an overloaded disk")() as usize;
             at_disk.push_back((client, asked[client]));
             if at_disk.len() > 16
-                && let Some((client, (_, since))) = at_disk.pop_front().filter(|(client, read)| asked[*client] == *read)
+                && let Some((client, (_, since))) =
+                    at_disk.pop_front().filter(|(client, read)| asked[*client] == *read)
             {
                 (in_time, longest) = (in_time + 1, longest.max(now - since));
                 asked[client] = ask(&mut queue, client, now);
@@ -265,10 +287,16 @@ mod tests {
     fn an_overloaded_disk_does_not_read_for_callers_that_are_about_to_give_up() {
         for clients in [220, 300, 800] {
             let (goodput, longest) = simulate(clients, 200);
-            assert!(goodput > 0.8 && longest <= 400, "{clients} clients: goodput {goodput}, the patient one waited {longest}");
+            assert!(
+                goodput > 0.8 && longest <= 400,
+                "{clients} clients: goodput {goodput}, the patient one waited {longest}"
+            );
         }
         let (goodput, longest) = simulate(100, 200);
-        assert!(goodput > 0.99 && longest <= 116, "without time-outs: goodput {goodput}, the longest wait {longest}");
+        assert!(
+            goodput > 0.99 && longest <= 116,
+            "without time-outs: goodput {goodput}, the longest wait {longest}"
+        );
     }
 
     #[tokio::test]
@@ -289,17 +317,26 @@ mod tests {
         let held = Arc::new(());
         let read = || {
             let held = Arc::clone(&held);
-            Box::pin(readers.run(|_| 0, move || Err::<(), _>(EngineError::Read(format!("{held:?}")))))
+            Box::pin(
+                readers.run(|_| 0, move || Err::<(), _>(EngineError::Read(format!("{held:?}")))),
+            )
         };
         let mut waiting: Vec<_> = (0..READ_QUEUE_MAX).map(|_| read()).collect();
         for one in &mut waiting {
             assert!(futures_util::poll!(one).is_pending());
         }
         let refused = readers.run(|_| 0, || Ok(())).await;
-        assert!(matches!(&refused, Err(error) if error.refused_for() == Some(Reason::ReadQueueFull)), "{refused:?}");
+        assert!(
+            matches!(&refused, Err(error) if error.refused_for() == Some(Reason::ReadQueueFull)),
+            "{refused:?}"
+        );
         // Whoever waits goes away: its reads must not be made, nor held until their turn comes.
         drop(waiting);
-        assert_eq!(Arc::strong_count(&held), 1, "a read that nobody waits for holds what it was given");
+        assert_eq!(
+            Arc::strong_count(&held),
+            1,
+            "a read that nobody waits for holds what it was given"
+        );
         assert_eq!(readers.0.state.lock().jobs.len(), 0, "it has no place in the queue");
         release.send(()).expect("the read waits");
         block.await.expect("the first read ends");

@@ -9,12 +9,17 @@ use std::{
 };
 
 use kvstore_storage::{Checkpoint, EngineError, Held, NO_CHANGES, StoreError};
-use kvstore_types::{Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp, WriteBatch};
+use kvstore_types::{
+    Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp,
+    WriteBatch,
+};
 
 use crate::{
     checkpoint,
     engine::{Engine, PrefetchedHeaders, ReadTier},
-    limits::{CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, NEAR_ENTRIES_MAX, READ_THREADS, SCAN_THREADS},
+    limits::{
+        CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, NEAR_ENTRIES_MAX, READ_THREADS, SCAN_THREADS,
+    },
     log::change_feed::{Found, Woken},
     memory_hit_rate::MemoryHitRate,
     reader_threads::ReaderThreads,
@@ -36,7 +41,10 @@ pub struct Reads<E: Engine> {
 
 impl<E: Engine> Reads<E> {
     pub fn start(engine: Arc<E>) -> std::io::Result<Self> {
-        let (reads, scans) = (ReaderThreads::start("reader", READ_THREADS)?, ReaderThreads::start("scanner", SCAN_THREADS)?);
+        let (reads, scans) = (
+            ReaderThreads::start("reader", READ_THREADS)?,
+            ReaderThreads::start("scanner", SCAN_THREADS)?,
+        );
         let changes = ReaderThreads::start("changes", CHANGES_THREADS)?;
         let tokens = ReaderThreads::start("tokens", 1)?;
         let (read_hits, many_hits, scan_hits) = Default::default();
@@ -44,7 +52,10 @@ impl<E: Engine> Reads<E> {
     }
 
     /// Runs a read of single keys where it need not wait.
-    fn read_from_memory<T>(&self, read: impl Fn(ReadTier) -> Result<T, EngineError>) -> Result<T, EngineError> {
+    fn read_from_memory<T>(
+        &self,
+        read: impl Fn(ReadTier) -> Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
         match read(ReadTier::Cache) {
             Err(EngineError::WouldBlock) => ask(&self.read_hits, || read(ReadTier::Memory)),
             cached => cached,
@@ -62,7 +73,10 @@ impl<E: Engine> Reads<E> {
     }
 
     /// What the committer would have to read, loaded by the request's own task.
-    pub(crate) async fn headers(&self, batch: &Arc<WriteBatch>) -> Result<PrefetchedHeaders, StoreError> {
+    pub(crate) async fn headers(
+        &self,
+        batch: &Arc<WriteBatch>,
+    ) -> Result<PrefetchedHeaders, StoreError> {
         let near = if batch.items().len() <= NEAR_ENTRIES_MAX {
             self.read_from_memory(|tier| self.engine.prefetch(batch, tier))
         } else {
@@ -71,17 +85,31 @@ impl<E: Engine> Reads<E> {
         match near {
             Err(EngineError::WouldBlock) => {
                 let batch = Arc::clone(batch);
-                self.read_from_disk(&self.reads, prefetched_bytes, move |engine| engine.prefetch(&batch, ReadTier::Disk)).await
+                self.read_from_disk(&self.reads, prefetched_bytes, move |engine| {
+                    engine.prefetch(&batch, ReadTier::Disk)
+                })
+                .await
             }
             near => near.map_err(StoreError::from),
         }
     }
 
-    pub async fn read(&self, key: &Key, projection: Projection, now: Timestamp) -> Result<Option<Entry>, StoreError> {
+    pub async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+        now: Timestamp,
+    ) -> Result<Option<Entry>, StoreError> {
         match self.read_from_memory(|tier| self.engine.get(key, projection, now, tier)) {
             Err(EngineError::WouldBlock) => {
-                let (key, readers) = (key.clone(), if key.is_of_access_document() { &self.tokens } else { &self.reads });
-                self.read_from_disk(readers, value_bytes, move |engine| engine.get(&key, projection, now, ReadTier::Disk)).await
+                let (key, readers) = (
+                    key.clone(),
+                    if key.is_of_access_document() { &self.tokens } else { &self.reads },
+                );
+                self.read_from_disk(readers, value_bytes, move |engine| {
+                    engine.get(&key, projection, now, ReadTier::Disk)
+                })
+                .await
             }
             near => near.map_err(StoreError::from),
         }
@@ -108,10 +136,16 @@ impl<E: Engine> Reads<E> {
         Ok(())
     }
 
-    pub async fn read_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    pub async fn read_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
         if keys.len() <= NEAR_ENTRIES_MAX {
             let near = match self.engine.get_many_from_memory(keys, now, ReadTier::Cache) {
-                Err(EngineError::WouldBlock) => ask(&self.many_hits, || self.engine.get_many_from_memory(keys, now, ReadTier::Memory)),
+                Err(EngineError::WouldBlock) => ask(&self.many_hits, || {
+                    self.engine.get_many_from_memory(keys, now, ReadTier::Memory)
+                }),
                 cached => cached,
             };
             if !matches!(near, Err(EngineError::WouldBlock)) {
@@ -119,10 +153,15 @@ impl<E: Engine> Reads<E> {
             }
         }
         let keys = keys.to_vec();
-        self.read_from_disk(&self.scans, held_bytes, move |engine| engine.get_many(&keys, now)).await
+        self.read_from_disk(&self.scans, held_bytes, move |engine| engine.get_many(&keys, now))
+            .await
     }
 
-    pub async fn read_range(&self, scan: &RangeQuery, now: Timestamp) -> Result<Held<Page>, StoreError> {
+    pub async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        now: Timestamp,
+    ) -> Result<Held<Page>, StoreError> {
         let near = if scan.limit <= NEAR_ENTRIES_MAX {
             ask(&self.scan_hits, || self.engine.read_range(scan, now, ReadTier::Memory))
         } else {
@@ -131,7 +170,10 @@ impl<E: Engine> Reads<E> {
         match near {
             Err(EngineError::WouldBlock) => {
                 let scan = scan.clone();
-                self.read_from_disk(&self.scans, held_bytes, move |engine| engine.read_range(&scan, now, ReadTier::Disk)).await
+                self.read_from_disk(&self.scans, held_bytes, move |engine| {
+                    engine.read_range(&scan, now, ReadTier::Disk)
+                })
+                .await
             }
             near => near.map_err(StoreError::from),
         }
@@ -140,19 +182,32 @@ impl<E: Engine> Reads<E> {
     pub async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
         checkpoint::check_room(&*self.engine)?;
         let engine = Arc::clone(&self.engine);
-        tokio::task::spawn_blocking(move || checkpoint::make(&*engine)).await.map_err(|error| StoreError::Checkpoint(error.to_string()))?
+        tokio::task::spawn_blocking(move || checkpoint::make(&*engine))
+            .await
+            .map_err(|error| StoreError::Checkpoint(error.to_string()))?
     }
 
-    pub async fn changes(&self, mut query: FeedQuery, wait: Duration) -> Result<Held<FeedPage>, StoreError> {
+    pub async fn changes(
+        &self,
+        mut query: FeedQuery,
+        wait: Duration,
+    ) -> Result<Held<FeedPage>, StoreError> {
         let changes = self.engine.change_feed().ok_or(NO_CHANGES)?;
         let deadline = tokio::time::Instant::now() + wait;
-        let search = Search { end: changes.end().record, until: Instant::now() + Duration::from_millis(CHANGES_SEARCH_MS_MAX) };
+        let search = Search {
+            end: changes.end().record,
+            until: Instant::now() + Duration::from_millis(CHANGES_SEARCH_MS_MAX),
+        };
         let mut found = Found::default();
         loop {
             let mut page = match changes.read(&query, &found, ReadTier::Memory) {
                 Err(EngineError::WouldBlock) => {
-                    let (changes, query, found) = (Arc::clone(&changes), query.clone(), found.clone());
-                    self.read_from_disk(&self.changes, held_bytes, move |_| changes.read(&query, &found, ReadTier::Disk)).await?
+                    let (changes, query, found) =
+                        (Arc::clone(&changes), query.clone(), found.clone());
+                    self.read_from_disk(&self.changes, held_bytes, move |_| {
+                        changes.read(&query, &found, ReadTier::Disk)
+                    })
+                    .await?
                 }
                 near => near?,
             };
@@ -182,7 +237,9 @@ impl<E: Engine> Reads<E> {
         let start = Instant::now();
         // Not through the readers' queue: an overloaded node is still healthy.
         let engine = Arc::clone(&self.engine);
-        tokio::task::spawn_blocking(move || engine.meta("probe")).await.map_err(|error| StoreError::Read(error.to_string()))??;
+        tokio::task::spawn_blocking(move || engine.meta("probe"))
+            .await
+            .map_err(|error| StoreError::Read(error.to_string()))??;
         Ok(start.elapsed())
     }
 }
@@ -217,7 +274,10 @@ fn held_bytes<T>(read: &Held<T>) -> u64 {
     read.share.bytes()
 }
 
-fn ask<T>(near: &MemoryHitRate, read: impl FnOnce() -> Result<T, EngineError>) -> Result<T, EngineError> {
+fn ask<T>(
+    near: &MemoryHitRate,
+    read: impl FnOnce() -> Result<T, EngineError>,
+) -> Result<T, EngineError> {
     if !near.is_worth_asking() {
         return Err(EngineError::WouldBlock);
     }
@@ -238,7 +298,10 @@ mod tests {
         let search = |until| Search { end: 9, until };
         assert!(search(now).is_over(&at(8), later), "it took long, and the listener would wait");
         assert!(!search(later).is_over(&at(8), now), "there may be something before the end");
-        assert!(search(later).is_over(&at(9), now), "there is nothing, and the listener does not wait");
+        assert!(
+            search(later).is_over(&at(9), now),
+            "there is nothing, and the listener does not wait"
+        );
         assert!(!search(now).is_over(&at(9), later), "it waits for something new");
     }
 }

@@ -56,7 +56,12 @@ pub trait Replica: Engine {
     ///
     /// # Errors
     /// It is damaged or can't be read, or the check was cancelled.
-    fn verify(&self, copy: &Path, origin: CopyOrigin, cancel: &CancellationToken) -> Result<(), EngineError>;
+    fn verify(
+        &self,
+        copy: &Path,
+        origin: CopyOrigin,
+        cancel: &CancellationToken,
+    ) -> Result<(), EngineError>;
 
     /// The free space below which only deletes are taken.
     fn floor_bytes(&self) -> u64;

@@ -5,14 +5,19 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvstore_storage::{EngineError, Held, Position};
-use kvstore_types::{Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp, WriteBatch};
+use kvstore_types::{
+    Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
+    WriteBatch,
+};
 use tokio::{
     sync::{Mutex, Semaphore},
     time::timeout,
 };
 
 use crate::{
-    engine::{Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts},
+    engine::{
+        Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts,
+    },
     memory::MemoryEngine,
 };
 
@@ -26,7 +31,11 @@ pub(crate) struct SlowDisk {
 
 impl Default for SlowDisk {
     fn default() -> Self {
-        Self { inner: MemoryEngine::default(), disk: Arc::default(), begun: Arc::new(Semaphore::new(0)) }
+        Self {
+            inner: MemoryEngine::default(),
+            disk: Arc::default(),
+            begun: Arc::new(Semaphore::new(0)),
+        }
     }
 }
 

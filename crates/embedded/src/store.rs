@@ -3,10 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use kvstore_storage::{ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, Held, NO_CHANGES, Reason, Status, Store, StoreError};
+use kvstore_storage::{
+    ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, Held, NO_CHANGES, Reason, Status,
+    Store, StoreError,
+};
 use kvstore_types::{
-    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
-    Revision, WriteBatch,
+    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
+    RangeQuery, RestoreBatch, RestoreOutcome, Revision, WriteBatch,
 };
 use tokio::time::timeout;
 
@@ -27,9 +30,14 @@ pub(crate) struct Embedded<E: Engine> {
 
 impl<E: Engine> Embedded<E> {
     /// Starts the committer and, if `reclaim_every` is set, the expiry sweeper that deletes expired entries.
-    pub(crate) fn start(engine: E, clock: Arc<dyn Clock>, reclaim_every: Option<Duration>) -> std::io::Result<Arc<Self>> {
+    pub(crate) fn start(
+        engine: E,
+        clock: Arc<dyn Clock>,
+        reclaim_every: Option<Duration>,
+    ) -> std::io::Result<Arc<Self>> {
         let engine = Arc::new(engine);
-        let (time, discipline) = StoreTime::start(&*engine, clock).map_err(std::io::Error::other)?;
+        let (time, discipline) =
+            StoreTime::start(&*engine, clock).map_err(std::io::Error::other)?;
         let writer = Writer::start(&engine, time, Some(discipline), reclaim_every)?;
         Ok(Arc::new(Self { reads: Reads::start(Arc::clone(&engine))?, engine, writer }))
     }
@@ -37,15 +45,29 @@ impl<E: Engine> Embedded<E> {
 
 #[async_trait]
 impl<E: Engine> Store for Embedded<E> {
-    async fn read(&self, key: &Key, projection: Projection, _: Consistency) -> Result<Option<Entry>, StoreError> {
+    async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+        _: Consistency,
+    ) -> Result<Option<Entry>, StoreError> {
         self.reads.read(key, projection, self.writer.time.now()).await
     }
 
-    async fn read_many(&self, keys: &[Key], _: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    async fn read_many(
+        &self,
+        keys: &[Key],
+        _: Consistency,
+    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
         self.reads.read_many(keys, self.writer.time.now()).await
     }
 
-    async fn read_each(&self, keys: &[&str], _: Consistency, show: &mut kvstore_storage::ShowValue<'_>) -> Result<(), StoreError> {
+    async fn read_each(
+        &self,
+        keys: &[&str],
+        _: Consistency,
+        show: &mut kvstore_storage::ShowValue<'_>,
+    ) -> Result<(), StoreError> {
         self.reads.read_each(keys, || self.writer.time.now(), show).await
     }
 
@@ -53,7 +75,11 @@ impl<E: Engine> Store for Embedded<E> {
         Some(self.writer.time.now())
     }
 
-    async fn read_range(&self, scan: &RangeQuery, _: Consistency) -> Result<Held<Page>, StoreError> {
+    async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        _: Consistency,
+    ) -> Result<Held<Page>, StoreError> {
         self.reads.read_range(scan, self.writer.time.now()).await
     }
 
@@ -77,7 +103,11 @@ impl<E: Engine> Store for Embedded<E> {
         self.engine.change_feed().map(|changes| changes.end()).ok_or(NO_CHANGES)
     }
 
-    async fn read_changes(&self, query: FeedQuery, wait: Duration) -> Result<Held<FeedPage>, StoreError> {
+    async fn read_changes(
+        &self,
+        query: FeedQuery,
+        wait: Duration,
+    ) -> Result<Held<FeedPage>, StoreError> {
         self.reads.changes(query, wait).await
     }
 

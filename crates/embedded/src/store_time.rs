@@ -37,15 +37,24 @@ const fn unpacked(seen: i64) -> Timestamp {
 
 impl StoreTime {
     /// Begins where the last write and the clock say.
-    pub(crate) fn start<E: Engine>(engine: &E, clock: Arc<dyn Clock>) -> Result<(Self, ClockDiscipline), EngineError> {
+    pub(crate) fn start<E: Engine>(
+        engine: &E,
+        clock: Arc<dyn Clock>,
+    ) -> Result<(Self, ClockDiscipline), EngineError> {
         let last = engine.position();
-        let saved = engine.meta(SAVED)?.map(|bytes| ClockRecord::decode(&bytes)).transpose()?.unwrap_or_default();
+        let saved = engine
+            .meta(SAVED)?
+            .map(|bytes| ClockRecord::decode(&bytes))
+            .transpose()?
+            .unwrap_or_default();
         let (discipline, begins) = ClockDiscipline::start(Arc::clone(&clock), last, saved);
         let stamp = last.stamp.min(begins);
         if discipline.saved() != saved && engine.room() != WriteAvailability::Damaged {
             match engine.set_stamp(stamp, &[(SAVED, &discipline.saved().encode())]) {
                 // It is found out anew by the next start.
-                Err(EngineError::NoSpace(reason)) => tracing::warn!(reason, "what is known of the system clock can't be kept"),
+                Err(EngineError::NoSpace(reason)) => {
+                    tracing::warn!(reason, "what is known of the system clock can't be kept")
+                }
                 kept => kept?,
             }
         }
@@ -76,7 +85,11 @@ impl StoreTime {
             if seen >= now {
                 return unpacked(seen);
             }
-            if self.seen.compare_exchange_weak(seen, now, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
+            if self
+                .seen
+                .compare_exchange_weak(seen, now, Ordering::AcqRel, Ordering::Relaxed)
+                .is_ok()
+            {
                 return unpacked(now);
             }
         }

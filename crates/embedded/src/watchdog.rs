@@ -53,12 +53,16 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    pub(crate) fn start<E: Engine>(engine: &Arc<E>, committer: &Arc<Committer>) -> std::io::Result<Self> {
+    pub(crate) fn start<E: Engine>(
+        engine: &Arc<E>,
+        committer: &Arc<Committer>,
+    ) -> std::io::Result<Self> {
         let (engine, committer) = (Arc::downgrade(engine), Arc::downgrade(committer));
         let signal = Arc::<StopSignal>::default();
         let pause = Arc::clone(&signal);
         let watch = move || {
-            let (mut stalls, mut report) = (Stalls::default(), Report { logged: StoreState::Ready, good_looks: 0 });
+            let (mut stalls, mut report) =
+                (Stalls::default(), Report { logged: StoreState::Ready, good_looks: 0 });
             while look(&engine, &committer, &mut stalls, &mut report) && pause.wait(EVERY) {}
         };
         let thread = std::thread::Builder::new().name("watchdog".into()).spawn(watch)?;
@@ -76,8 +80,15 @@ impl Watchdog {
 }
 
 /// `false` once the store is gone.
-fn look<E: Engine>(engine: &Weak<E>, committer: &Weak<Committer>, stalls: &mut Stalls, report: &mut Report) -> bool {
-    let (Some(engine), Some(committer)) = (engine.upgrade(), committer.upgrade()) else { return false };
+fn look<E: Engine>(
+    engine: &Weak<E>,
+    committer: &Weak<Committer>,
+    stalls: &mut Stalls,
+    report: &mut Report,
+) -> bool {
+    let (Some(engine), Some(committer)) = (engine.upgrade(), committer.upgrade()) else {
+        return false;
+    };
     stalls.look(committer.progress());
     report.look(write_state(&*engine, &committer));
     true

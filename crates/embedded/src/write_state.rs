@@ -24,7 +24,9 @@ pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> Write
         return WriteState { state: StoreState::Stopping, problem: None };
     }
     if committer.progress().is_stalled() {
-        let problem = format!("a write has been under way for more than {WRITE_STALL_SECONDS} seconds; look at the disk");
+        let problem = format!(
+            "a write has been under way for more than {WRITE_STALL_SECONDS} seconds; look at the disk"
+        );
         return refuses(StoreState::Stalled, problem);
     }
     match engine.room() {
@@ -32,7 +34,9 @@ pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> Write
             None => WriteState { state: StoreState::Ready, problem: None },
             Some(shortage) => refuses(StoreState::DiskFull, shortage.to_string()),
         },
-        WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => refuses(StoreState::DiskFull, shortage.to_string()),
+        WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
+            refuses(StoreState::DiskFull, shortage.to_string())
+        }
         WriteAvailability::Damaged => refuses(
             StoreState::Damaged,
             format!(

@@ -35,12 +35,17 @@ impl<E: Engine> Writer<E> {
     ) -> std::io::Result<Self> {
         let time = Arc::new(time);
         let committer = Arc::new(Committer::start(Arc::clone(engine), Arc::clone(&time))?);
-        let expiry_sweeper = ExpirySweeper::start(engine, &committer, &time, discipline, reclaim_every)?;
+        let expiry_sweeper =
+            ExpirySweeper::start(engine, &committer, &time, discipline, reclaim_every)?;
         let watchdog = Watchdog::start(engine, &committer)?;
         Ok(Self { engine: Arc::clone(engine), committer, time, expiry_sweeper, watchdog })
     }
 
-    pub async fn write(&self, batch: Arc<WriteBatch>, reads: &Reads<E>) -> Result<Outcome, StoreError> {
+    pub async fn write(
+        &self,
+        batch: Arc<WriteBatch>,
+        reads: &Reads<E>,
+    ) -> Result<Outcome, StoreError> {
         self.check_room(batch.only_deletes())?;
         let headers = Some(reads.headers(&batch).await?);
         self.committer.submit(Proposal { batch, headers }).await
@@ -58,7 +63,9 @@ impl<E: Engine> Writer<E> {
         match self.engine.room() {
             WriteAvailability::Enough => Ok(()),
             WriteAvailability::Low(_) if only_deletes => Ok(()),
-            WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => Err(shortage.into()),
+            WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
+                Err(shortage.into())
+            }
             WriteAvailability::Damaged => Err(Reason::DataDamaged.into()),
         }
     }

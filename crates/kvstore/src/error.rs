@@ -26,7 +26,13 @@ struct Facts {
 
 impl Facts {
     fn own(kind: &str) -> Self {
-        Self { kind: kind.to_owned(), status: None, title: None, request_id: None, errors: Vec::new() }
+        Self {
+            kind: kind.to_owned(),
+            status: None,
+            title: None,
+            request_id: None,
+            errors: Vec::new(),
+        }
     }
 
     fn of(error: &ClientError) -> Self {
@@ -36,11 +42,24 @@ impl Facts {
             ClientError::Untrusted { .. } => Self::own("untrusted"),
             ClientError::Interrupted { .. } => Self::own("no-answer"),
             ClientError::BadAnswer(_) => Self::own("bad-answer"),
-            ClientError::ConditionFailed { problem, .. } | ClientError::Refused { problem } | ClientError::Failed { problem, .. } => {
-                let kind = problem.kind.rsplit(':').next().filter(|kind| !kind.is_empty()).unwrap_or("failed");
+            ClientError::ConditionFailed { problem, .. }
+            | ClientError::Refused { problem }
+            | ClientError::Failed { problem, .. } => {
+                let kind = problem
+                    .kind
+                    .rsplit(':')
+                    .next()
+                    .filter(|kind| !kind.is_empty())
+                    .unwrap_or("failed");
                 let title = Some(problem.title.clone()).filter(|title| !title.is_empty());
                 let (request_id, errors) = (problem.request_id.clone(), problem.errors.clone());
-                Self { kind: kind.to_owned(), status: Some(problem.status), title, request_id, errors }
+                Self {
+                    kind: kind.to_owned(),
+                    status: Some(problem.status),
+                    title,
+                    request_id,
+                    errors,
+                }
             }
         }
     }
@@ -74,7 +93,9 @@ impl CliError {
     /// Tells an error of the client with this text.
     pub(crate) fn of(error: &ClientError, text: String) -> anyhow::Error {
         let exit = match error {
-            ClientError::Connect { .. } | ClientError::Untrusted { .. } | ClientError::Interrupted { .. } => Exit::Unreachable,
+            ClientError::Connect { .. }
+            | ClientError::Untrusted { .. }
+            | ClientError::Interrupted { .. } => Exit::Unreachable,
             ClientError::ConditionFailed { .. } => Exit::Condition,
             _ => Exit::Error,
         };
@@ -108,8 +129,14 @@ pub(crate) struct Document {
 impl Document {
     pub(crate) fn of(error: &anyhow::Error, exit: Exit) -> Self {
         let told = error.downcast_ref::<CliError>().map(|told| told.facts.clone());
-        let facts = told.or_else(|| error.downcast_ref::<Fatal>().map(|fatal| Facts::of_exit(fatal.exit())));
-        Self { event: "error", facts: facts.unwrap_or_else(|| Facts::own("error")), detail: format!("{error:#}"), exit: exit as u8 }
+        let facts = told
+            .or_else(|| error.downcast_ref::<Fatal>().map(|fatal| Facts::of_exit(fatal.exit())));
+        Self {
+            event: "error",
+            facts: facts.unwrap_or_else(|| Facts::own("error")),
+            detail: format!("{error:#}"),
+            exit: exit as u8,
+        }
     }
 }
 
@@ -158,9 +185,10 @@ impl From<BackupError> for Fatal {
         match error {
             BackupError::Open(error) => error.into(),
             BackupError::Damaged(_) => Self::new(Exit::Damaged, error.to_string()),
-            BackupError::Format { .. } | BackupError::Folder { .. } | BackupError::Read { .. } | BackupError::Write { .. } => {
-                Self::new(Exit::DataDir, error.to_string())
-            }
+            BackupError::Format { .. }
+            | BackupError::Folder { .. }
+            | BackupError::Read { .. }
+            | BackupError::Write { .. } => Self::new(Exit::DataDir, error.to_string()),
         }
     }
 }
@@ -173,8 +201,12 @@ impl From<ArchiveError> for Fatal {
                 kvstore_objects::Fault::Unreachable => Exit::Unreachable,
             },
             ArchiveError::OtherStore { .. } | ArchiveError::Refused(_) => Exit::Error,
-            ArchiveError::Empty(_) | ArchiveError::Newer(_) | ArchiveError::Local(_) => Exit::DataDir,
-            ArchiveError::Missing(_) | ArchiveError::Damaged { .. } | ArchiveError::Incomplete(_) => Exit::Damaged,
+            ArchiveError::Empty(_) | ArchiveError::Newer(_) | ArchiveError::Local(_) => {
+                Exit::DataDir
+            }
+            ArchiveError::Missing(_)
+            | ArchiveError::Damaged { .. }
+            | ArchiveError::Incomplete(_) => Exit::Damaged,
         };
         Self::new(exit, error.to_string())
     }
@@ -209,7 +241,11 @@ pub(crate) fn report(error: &anyhow::Error) -> Exit {
         return Exit::Ok;
     }
     // Nothing is left to do if stderr is closed too.
-    let _ = writeln!(std::io::stderr(), "{}", systemd::as_error(&format!("error: {}", escape_for_terminal(&format!("{error:#}")))));
+    let _ = writeln!(
+        std::io::stderr(),
+        "{}",
+        systemd::as_error(&format!("error: {}", escape_for_terminal(&format!("{error:#}"))))
+    );
     exit_of(error)
 }
 
@@ -219,8 +255,13 @@ pub(crate) fn report_json(error: &anyhow::Error) -> Exit {
         return Exit::Ok;
     }
     let exit = exit_of(error);
-    let document = serde_json::to_string(&Document::of(error, exit)).map(|document| escape_json(&document));
-    let _ = writeln!(std::io::stderr(), "{}", document.unwrap_or_else(|_| escape_for_terminal(&format!("error: {error:#}"))));
+    let document =
+        serde_json::to_string(&Document::of(error, exit)).map(|document| escape_json(&document));
+    let _ = writeln!(
+        std::io::stderr(),
+        "{}",
+        document.unwrap_or_else(|_| escape_for_terminal(&format!("error: {error:#}")))
+    );
     exit
 }
 
@@ -236,7 +277,10 @@ mod tests {
             Fatal::from(OpenError::Unusable { path: "/srv/kvstore".into(), reason }).to_string()
         };
         let (read_only, is_a_directory) = (refused(30), refused(21));
-        assert!(read_only.contains("/srv/kvstore") && read_only.contains("ReadWritePaths="), "{read_only}");
+        assert!(
+            read_only.contains("/srv/kvstore") && read_only.contains("ReadWritePaths="),
+            "{read_only}"
+        );
         assert!(!is_a_directory.contains("ReadWritePaths="), "{is_a_directory}");
     }
 }

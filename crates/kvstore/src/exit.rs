@@ -45,7 +45,8 @@ pub(crate) const KEY_HELP: &str = "Exit codes: 0 success; 1 the key was not foun
 is unreachable; 8 a precondition failed.";
 
 /// Exit codes of `list` and `token`.
-pub(crate) const REQUEST_HELP: &str = "Exit codes: 0 success; 2 invalid usage or a rejected request; 7 the server is unreachable.";
+pub(crate) const REQUEST_HELP: &str =
+    "Exit codes: 0 success; 2 invalid usage or a rejected request; 7 the server is unreachable.";
 
 /// Exit codes of `put` and `batch`.
 pub(crate) const CLIENT_HELP: &str = "Exit codes: 0 success; 2 invalid usage or a rejected request; 7 the server is unreachable; 8 a \
@@ -72,7 +73,8 @@ pub(crate) const SETTINGS_HELP: &str = "Exit codes: 0 success; 2 invalid usage o
 an error.";
 
 /// Exit codes of `version`, `completions` and `man`.
-pub(crate) const LOCAL_HELP: &str = "Exit codes: 0 success; 2 invalid usage, or the output could not be written.";
+pub(crate) const LOCAL_HELP: &str =
+    "Exit codes: 0 success; 2 invalid usage, or the output could not be written.";
 
 /// Exit codes of `backup`.
 pub(crate) const BACKUP_HELP: &str = "Exit codes: 0 success; 2 invalid usage, a rejected request, or an incomplete transfer; 3 the \

@@ -28,7 +28,9 @@ fn main() -> ! {
 }
 
 fn run() -> Exit {
-    let parsed = commands::command().try_get_matches().and_then(|matches| Ok((commands::Cli::from_arg_matches(&matches)?, matches)));
+    let parsed = commands::command()
+        .try_get_matches()
+        .and_then(|matches| Ok((commands::Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
         Err(error) => return error::refuse(&error),

@@ -30,7 +30,12 @@ pub(crate) fn connections_max(wanted: usize) -> usize {
     let Some(files) = getrlimit(Resource::Nofile).current else { return wanted };
     let max = wanted.min(usize::try_from(files - STORE_FILES.min(files / 2)).unwrap_or(usize::MAX));
     if max < wanted {
-        tracing::warn!(max, wanted, files, "fewer connections are held than --max-connections allows: raise the limit of open files");
+        tracing::warn!(
+            max,
+            wanted,
+            files,
+            "fewer connections are held than --max-connections allows: raise the limit of open files"
+        );
     }
     max
 }

@@ -23,7 +23,9 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
     archive::object_access,
-    environment::{check_environment, https_proxy, journal_stream, notify_socket, without_unset_variable},
+    environment::{
+        check_environment, https_proxy, journal_stream, notify_socket, without_unset_variable,
+    },
     flags::Settings,
     given::Given,
     origin::{Explained, explain},
@@ -80,7 +82,11 @@ impl Settings {
         self.check_archive()?;
         let least = MEMORY_MB_MIN;
         ensure!(self.memory_mb >= least, "memory_mb is {}; give at least {least}", self.memory_mb);
-        ensure!(self.memory_mb <= 1 << 30, "memory_mb is {}, which no machine has; it is counted in MiB", self.memory_mb);
+        ensure!(
+            self.memory_mb <= 1 << 30,
+            "memory_mb is {}, which no machine has; it is counted in MiB",
+            self.memory_mb
+        );
         ensure!(self.max_value_bytes > 0, "max_value_bytes is 0; give at least 1");
         ensure!(
             self.max_body_bytes >= self.max_value_bytes,
@@ -89,13 +95,31 @@ impl Settings {
             self.max_value_bytes
         );
         ensure!(self.max_connections > 0, "max_connections is 0; give at least 1");
-        ensure!(self.free_space_floor_mb <= 1 << 30, "free_space_floor_mb is {}; it is counted in MiB", self.free_space_floor_mb);
-        ensure!(self.changes_kept_mb <= 1 << 30, "changes_kept_mb is {}; it is counted in MiB", self.changes_kept_mb);
-        ensure!(self.changes_kept_hours <= 1 << 20, "changes_kept_hours is {}; give fewer than a hundred years", self.changes_kept_hours);
+        ensure!(
+            self.free_space_floor_mb <= 1 << 30,
+            "free_space_floor_mb is {}; it is counted in MiB",
+            self.free_space_floor_mb
+        );
+        ensure!(
+            self.changes_kept_mb <= 1 << 30,
+            "changes_kept_mb is {}; it is counted in MiB",
+            self.changes_kept_mb
+        );
+        ensure!(
+            self.changes_kept_hours <= 1 << 20,
+            "changes_kept_hours is {}; give fewer than a hundred years",
+            self.changes_kept_hours
+        );
         let election = self.election_timeout_ms;
-        ensure!((100..=60_000).contains(&election), "election_timeout_ms is {election}; use a value from 100 to 60000 milliseconds");
+        ensure!(
+            (100..=60_000).contains(&election),
+            "election_timeout_ms is {election}; use a value from 100 to 60000 milliseconds"
+        );
         self.check_token()?;
-        let exposed = [self.listen].into_iter().chain(self.redis_listen).find(|address| !address.ip().is_loopback());
+        let exposed = [self.listen]
+            .into_iter()
+            .chain(self.redis_listen)
+            .find(|address| !address.ip().is_loopback());
         if let Some(address) = exposed.filter(|_| self.token.is_none() && !self.insecure_no_auth) {
             bail!(
                 "listening on {address} lets other machines read and write without a token; set KVSTORE_TOKEN, \
@@ -127,7 +151,8 @@ fn parse_mib(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 impl Default for Settings {
     fn default() -> Self {
-        let matches = <Self as clap::Args>::augment_args(clap::Command::new("settings")).get_matches_from([""]);
+        let matches = <Self as clap::Args>::augment_args(clap::Command::new("settings"))
+            .get_matches_from([""]);
         clap::FromArgMatches::from_arg_matches(&matches).expect("defaults")
     }
 }
@@ -144,7 +169,10 @@ mod tests {
         for text in ["", "G", "1.5G", "-1", "1T", "99999999999999999999G"] {
             assert!(parse_mib(text).is_err(), "{text} was taken");
         }
-        assert_eq!(parse_listen(":8001").map(|address| address.to_string()).as_deref(), Ok("127.0.0.1:8001"));
+        assert_eq!(
+            parse_listen(":8001").map(|address| address.to_string()).as_deref(),
+            Ok("127.0.0.1:8001")
+        );
         assert!(parse_listen("8001").is_err() && parse_listen("localhost:8001").is_err());
     }
 }

@@ -44,7 +44,12 @@ pub enum End<T> {
 
 impl Default for Closing {
     fn default() -> Self {
-        Self { drain: Stop::default(), cut: Stop::default(), cut_count: AtomicUsize::new(0), lingering: Semaphore::new(LINGERING_MAX) }
+        Self {
+            drain: Stop::default(),
+            cut: Stop::default(),
+            cut_count: AtomicUsize::new(0),
+            lingering: Semaphore::new(LINGERING_MAX),
+        }
     }
 }
 
@@ -71,7 +76,8 @@ impl Closing {
         finish: impl Fn(&mut P),
     ) -> End<P::Output> {
         let seat = &place.seat;
-        let (mut drain, mut cut) = (pin!(self.drain.token.cancelled()), pin!(self.cut.token.cancelled()));
+        let (mut drain, mut cut) =
+            (pin!(self.drain.token.cancelled()), pin!(self.cut.token.cancelled()));
         let mut asked = pin!(seat.ask.notified());
         let mut is_registered = false;
         let mut is_closing = false;

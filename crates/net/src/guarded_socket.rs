@@ -85,13 +85,18 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
     /// Gives bytes back that were read last: they come again.
     pub fn unread(&mut self, bytes: impl Into<Bytes>) {
         let bytes = bytes.into();
-        self.unread = if self.unread.is_empty() { bytes } else { [&*bytes, &*self.unread].concat().into() };
+        self.unread =
+            if self.unread.is_empty() { bytes } else { [&*bytes, &*self.unread].concat().into() };
         self.watch.head.store(0, Ordering::Relaxed);
         self.watch.wanted.store(false, Ordering::Relaxed);
     }
 
     /// Fails a write that has made no progress for too long.
-    fn guard<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn guard<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        written: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         if written.is_ready() {
             if std::mem::take(&mut self.is_waiting) {
                 self.watch.seat.goes_on();
@@ -111,7 +116,10 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
             sleep.as_mut().reset(until);
         }
         ready!(sleep.as_mut().poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read its answer")))
+        Poll::Ready(Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "the client does not read its answer",
+        )))
     }
 
     /// Lets the buffers grow to twice their size; `false` where there is no memory for that.
@@ -128,9 +136,14 @@ impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
     /// Awaits the work of a request, or returns `None` once its client has gone: the work is to be dropped then, with its places in
     /// queues. The socket is watched for slow requests alone, so quick ones pay nothing, and are answered to a client that has closed
     /// only its sending side. Bytes that come meanwhile are kept for the next read.
-    pub fn unless_abandoned<F: Future>(&mut self, mut work: Pin<&mut F>) -> impl Future<Output = Option<F::Output>> {
+    pub fn unless_abandoned<F: Future>(
+        &mut self,
+        mut work: Pin<&mut F>,
+    ) -> impl Future<Output = Option<F::Output>> {
         poll_fn(move |cx| match work.as_mut().poll(cx) {
-            Poll::Pending if self.watch.seat.is_slow() && self.has_peer_gone(cx) => Poll::Ready(None),
+            Poll::Pending if self.watch.seat.is_slow() && self.has_peer_gone(cx) => {
+                Poll::Ready(None)
+            }
             polled => polled.map(Some),
         })
     }
@@ -142,7 +155,9 @@ impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
             let mut piece = ReadBuf::new(&mut piece);
             match Pin::new(&mut self.stream).poll_read(cx, &mut piece) {
                 Poll::Pending => break,
-                Poll::Ready(Ok(())) if !piece.filled().is_empty() => self.unread = [&*self.unread, piece.filled()].concat().into(),
+                Poll::Ready(Ok(())) if !piece.filled().is_empty() => {
+                    self.unread = [&*self.unread, piece.filled()].concat().into()
+                }
                 Poll::Ready(_) => return true,
             }
         }
@@ -151,7 +166,11 @@ impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
 }
 
 impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedIo<S, R> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         if self.is_waiting {
             // Requests of a client that reads no answers: the protocol would gather the heads of the answers without end.
             self.reader = Some(cx.waker().clone());
@@ -161,7 +180,9 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
         let head = if is_body { 0 } else { self.watch.head.load(Ordering::Relaxed) };
         if head >= self.held && !self.grow() {
             self.watch.no_room.store(true, Ordering::Relaxed);
-            return Poll::Ready(Err(io::Error::other("no memory is left for the head of a request")));
+            return Poll::Ready(Err(io::Error::other(
+                "no memory is left for the head of a request",
+            )));
         }
         let (before, room) = (buffer.filled().len(), self.held - head);
         if self.unread.is_empty() {
@@ -171,7 +192,10 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
             buffer.put_slice(&self.unread.split_to(again));
         }
         let read = buffer.filled().get(before..).unwrap_or_default();
-        if self.watch.between.load(Ordering::Relaxed) && self.watch.seat.is_idle() && (self.wants)(read) {
+        if self.watch.between.load(Ordering::Relaxed)
+            && self.watch.seat.is_idle()
+            && (self.wants)(read)
+        {
             let read = Bytes::copy_from_slice(read);
             buffer.set_filled(before);
             self.unread(read);
@@ -192,12 +216,20 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
 }
 
 impl<S: AsyncWrite + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncWrite for GuardedIo<S, R> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.guard(cx, written)
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
         self.guard(cx, written)
     }
@@ -236,7 +268,10 @@ mod tests {
     }
 
     /// A guarded stream that is no TCP, and its peer.
-    fn guarded<R: FnMut(u64) -> bool>(timeouts: SendTimeouts, reserve: R) -> (GuardedIo<DuplexStream, R>, DuplexStream, Arc<Watch>) {
+    fn guarded<R: FnMut(u64) -> bool>(
+        timeouts: SendTimeouts,
+        reserve: R,
+    ) -> (GuardedIo<DuplexStream, R>, DuplexStream, Arc<Watch>) {
         let (stream, peer) = duplex(64 << 10);
         let watch = watch();
         (GuardedIo::new(stream, Arc::clone(&watch), timeouts, reserve), peer, watch)
@@ -244,14 +279,21 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_does_not_read_its_answer_is_given_up() {
-        for (is_endless, timeouts) in
-            [(false, SendTimeouts { answer: MOMENT, endless: HOUR }), (true, SendTimeouts { answer: HOUR, endless: MOMENT })]
-        {
+        for (is_endless, timeouts) in [
+            (false, SendTimeouts { answer: MOMENT, endless: HOUR }),
+            (true, SendTimeouts { answer: HOUR, endless: MOMENT }),
+        ] {
             let (mut io, _peer, watch) = guarded(timeouts, |_| true);
             watch.begin();
             watch.answered(is_endless);
-            let written = tokio::time::timeout(HOUR / 60, io.write_all(&[b'x'; 65 << 10])).await.expect("a time-out of the socket's own");
-            assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut, "endless: {is_endless}");
+            let written = tokio::time::timeout(HOUR / 60, io.write_all(&[b'x'; 65 << 10]))
+                .await
+                .expect("a time-out of the socket's own");
+            assert_eq!(
+                written.unwrap_err().kind(),
+                io::ErrorKind::TimedOut,
+                "endless: {is_endless}"
+            );
             assert!(watch.seat.is_stalled());
             assert_eq!(watch.can_be_cut(), is_endless);
         }
@@ -263,19 +305,24 @@ mod tests {
         let timeouts = SendTimeouts { answer: MOMENT, endless: HOUR };
         let mut io = GuardedIo::new(BufWriter::new(stream), watch(), timeouts, |_| true);
         io.write_all(b"answer").await.unwrap();
-        let flushed = tokio::time::timeout(HOUR / 60, io.flush()).await.expect("a time-out of the socket's own");
+        let flushed = tokio::time::timeout(HOUR / 60, io.flush())
+            .await
+            .expect("a time-out of the socket's own");
         assert_eq!(flushed.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        let shut = tokio::time::timeout(HOUR / 60, io.shutdown()).await.expect("a time-out of the socket's own");
+        let shut = tokio::time::timeout(HOUR / 60, io.shutdown())
+            .await
+            .expect("a time-out of the socket's own");
         assert_eq!(shut.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test]
     async fn a_head_is_read_as_far_as_there_is_memory() {
         let mut asked = Vec::new();
-        let (mut io, mut peer, watch) = guarded(SendTimeouts { answer: HOUR, endless: HOUR }, |bytes| {
-            asked.push(bytes);
-            bytes <= 16 << 10
-        });
+        let (mut io, mut peer, watch) =
+            guarded(SendTimeouts { answer: HOUR, endless: HOUR }, |bytes| {
+                asked.push(bytes);
+                bytes <= 16 << 10
+            });
         peer.write_all(&[b'x'; 20 << 10]).await.unwrap();
         let mut head = Vec::new();
         assert!(io.read_to_end(&mut head).await.is_err());
@@ -287,7 +334,8 @@ mod tests {
 
     #[tokio::test]
     async fn what_another_protocol_left_is_read_first() {
-        let (mut io, mut peer, watch) = guarded(SendTimeouts { answer: HOUR, endless: HOUR }, |_| true);
+        let (mut io, mut peer, watch) =
+            guarded(SendTimeouts { answer: HOUR, endless: HOUR }, |_| true);
         peer.write_all(b"ef").await.unwrap();
         io.unread("cd");
         io.unread("ab");
@@ -307,7 +355,9 @@ mod tests {
         let (io, mut peer, watch) = guarded(SendTimeouts { answer: HOUR, endless: HOUR }, |_| true);
         let mut io = io.shared(|bytes| bytes.starts_with(b"G"));
         let mut read = [0; 8];
-        for (sent, is_between, is_wanted) in [("GET", false, false), ("PUT", true, false), ("GET", true, true)] {
+        for (sent, is_between, is_wanted) in
+            [("GET", false, false), ("PUT", true, false), ("GET", true, true)]
+        {
             watch.set_between(is_between);
             peer.write_all(sent.as_bytes()).await.unwrap();
             let count = futures_util::poll!(std::pin::pin!(io.read(&mut read)));
@@ -319,7 +369,8 @@ mod tests {
 
     #[tokio::test]
     async fn large_bodies_are_read_in_larger_pieces() {
-        let (mut io, mut peer, watch) = guarded(SendTimeouts { answer: HOUR, endless: HOUR }, |_| true);
+        let (mut io, mut peer, watch) =
+            guarded(SendTimeouts { answer: HOUR, endless: HOUR }, |_| true);
         watch.begin();
         peer.write_all(&[b'x'; 60 << 10]).await.unwrap();
         let mut buffer = vec![0; 64 << 10];

@@ -42,7 +42,13 @@ pub enum Serves {
 /// What is spoken on the connections of a listener.
 pub trait Protocol: Send + Sync + 'static {
     /// Serves a connection to its end, by `Closing::drive`. The place is free for another one as soon as it is dropped.
-    fn serve(&self, stream: Stream, place: Place, serves: Serves, closing: &Closing) -> impl Future<Output = ()> + Send;
+    fn serve(
+        &self,
+        stream: Stream,
+        place: Place,
+        serves: Serves,
+        closing: &Closing,
+    ) -> impl Future<Output = ()> + Send;
 
     /// What a client is sent for which there is no place, not even for a probe.
     fn refusal(&self) -> Vec<u8>;
@@ -63,8 +69,18 @@ struct Shared<P> {
 }
 
 /// Serves until `shutdown` is cancelled, then drains within the limit. Returns how many connections were cut.
-pub async fn listen<P: Protocol>(listener: TcpListener, protocol: P, options: ListenerOptions, shutdown: CancellationToken) -> usize {
-    let shared = Arc::new(Shared { protocol, tls: options.tls, closing: Closing::default(), metrics: ConnectionMetrics::new() });
+pub async fn listen<P: Protocol>(
+    listener: TcpListener,
+    protocol: P,
+    options: ListenerOptions,
+    shutdown: CancellationToken,
+) -> usize {
+    let shared = Arc::new(Shared {
+        protocol,
+        tls: options.tls,
+        closing: Closing::default(),
+        metrics: ConnectionMetrics::new(),
+    });
     let (places, probes) = (options.connections.0, Places::new(PROBES_MAX));
     let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
     let tracker = TaskTracker::new();
@@ -88,7 +104,10 @@ pub async fn listen<P: Protocol>(listener: TcpListener, protocol: P, options: Li
             }
         };
         places.settle().await;
-        let taken = places.take().map(|place| (place, Serves::All)).or_else(|| Some((probes.take()?, Serves::Probes)));
+        let taken = places
+            .take()
+            .map(|place| (place, Serves::All))
+            .or_else(|| Some((probes.take()?, Serves::Probes)));
         let shared = Arc::clone(&shared);
         match taken {
             Some((place, serves)) => tracker.spawn(connection(shared, stream, place, serves)),
@@ -115,12 +134,25 @@ pub async fn listen<P: Protocol>(listener: TcpListener, protocol: P, options: Li
 }
 
 fn is_about_one_connection(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionRefused)
+    matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionAborted
+            | io::ErrorKind::ConnectionReset
+            | io::ErrorKind::ConnectionRefused
+    )
 }
 
 /// Serves one connection to its end, and counts it.
-#[expect(clippy::manual_async_fn, reason = "an `async fn` would keep its arguments twice for as long as the connection lives")]
-fn connection<P: Protocol>(shared: Arc<Shared<P>>, stream: TcpStream, place: Place, serves: Serves) -> impl Future<Output = ()> + Send {
+#[expect(
+    clippy::manual_async_fn,
+    reason = "an `async fn` would keep its arguments twice for as long as the connection lives"
+)]
+fn connection<P: Protocol>(
+    shared: Arc<Shared<P>>,
+    stream: TcpStream,
+    place: Place,
+    serves: Serves,
+) -> impl Future<Output = ()> + Send {
     async move {
         shared.metrics.open.increment(1.0);
         if place.evicts {
@@ -146,13 +178,23 @@ fn connection<P: Protocol>(shared: Arc<Shared<P>>, stream: TcpStream, place: Pla
     }
 }
 
-fn ready<P: Protocol>(shared: &Shared<P>, stream: Stream, place: Place, serves: Serves) -> impl Future<Output = ()> + Send {
+fn ready<P: Protocol>(
+    shared: &Shared<P>,
+    stream: Stream,
+    place: Place,
+    serves: Serves,
+) -> impl Future<Output = ()> + Send {
     place.seat.ended();
     shared.protocol.serve(stream, place, serves, &shared.closing)
 }
 
 /// `None` where the connection has ended with it.
-async fn handshake<P: Protocol>(shared: &Shared<P>, tls: &Tls, stream: TcpStream, place: Place) -> Option<(Stream, Place)> {
+async fn handshake<P: Protocol>(
+    shared: &Shared<P>,
+    tls: &Tls,
+    stream: TcpStream,
+    place: Place,
+) -> Option<(Stream, Place)> {
     match tls.accept(stream, &place, &shared.closing).await {
         Handshake::Done(stream) => return Some((stream, place)),
         Handshake::Plain(stream) => {

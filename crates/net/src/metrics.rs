@@ -15,12 +15,18 @@ pub(crate) struct ConnectionMetrics {
 impl ConnectionMetrics {
     pub(crate) fn new() -> Self {
         describe_gauge!("kvstore_connections", "Open client connections.");
-        describe_counter!("kvstore_connections_evicted_total", "Idle connections closed to admit new ones.");
+        describe_counter!(
+            "kvstore_connections_evicted_total",
+            "Idle connections closed to admit new ones."
+        );
         describe_counter!(
             "kvstore_connections_refused_total",
             "New connections that were closed or limited to health probes because every open connection was busy."
         );
-        describe_counter!("kvstore_tls_handshakes_failed_total", "TLS handshakes that failed or timed out.");
+        describe_counter!(
+            "kvstore_tls_handshakes_failed_total",
+            "TLS handshakes that failed or timed out."
+        );
         Self {
             open: gauge!("kvstore_connections"),
             evicted: counter!("kvstore_connections_evicted_total"),

@@ -80,7 +80,15 @@ impl Seat {
     fn new(epoch: Instant) -> Self {
         let never = || AtomicU64::new(NEVER);
         let (is_asked, ask, sweeps, task) = Default::default();
-        let new = Self { epoch, idle_since: never(), stalled_since: never(), is_asked, ask, sweeps, task };
+        let new = Self {
+            epoch,
+            idle_since: never(),
+            stalled_since: never(),
+            is_asked,
+            ask,
+            sweeps,
+            task,
+        };
         new.ended();
         new
     }
@@ -153,7 +161,8 @@ impl Seat {
 
     /// Why the connection can be closed without undoing what the server does, and since when.
     fn free(&self) -> Option<(Free, u64)> {
-        let (idle, stalled) = (self.idle_since.load(Ordering::Relaxed), self.stalled_since.load(Ordering::Relaxed));
+        let (idle, stalled) =
+            (self.idle_since.load(Ordering::Relaxed), self.stalled_since.load(Ordering::Relaxed));
         let is_long = |since| self.epoch.elapsed() >= Duration::from_nanos(since) + MOMENT;
         match (idle, stalled) {
             (NEVER, NEVER) => None,
@@ -225,7 +234,11 @@ impl Places {
             return;
         }
         taken.swept_at = Some(Instant::now());
-        for seat in taken.by_id.values().filter(|seat| seat.idle_since.load(Ordering::Relaxed) == NEVER && !seat.is_slow()) {
+        for seat in taken
+            .by_id
+            .values()
+            .filter(|seat| seat.idle_since.load(Ordering::Relaxed) == NEVER && !seat.is_slow())
+        {
             if seat.sweeps.fetch_add(1, Ordering::Relaxed) + 1 == SWEEPS_OF_SLOW {
                 seat.task.get().into_iter().for_each(Waker::wake_by_ref);
             }
@@ -251,7 +264,11 @@ impl Taken {
             return false;
         }
         self.free.clear();
-        self.free.extend(self.by_id.iter().filter_map(|(id, seat)| seat.free().map(|(why, since)| (why, since, *id))));
+        self.free.extend(
+            self.by_id
+                .iter()
+                .filter_map(|(id, seat)| seat.free().map(|(why, since)| (why, since, *id))),
+        );
         self.free.sort_unstable_by(|a, b| b.cmp(a));
         self.found_none = self.free.is_empty();
         self.looked_at = Some(Instant::now());
@@ -261,8 +278,14 @@ impl Taken {
     /// Asks the next one of the last look that has done nothing since. Nobody can be idle longer than those that were so then for long;
     /// the order of others counts only for a moment.
     fn evict_next(&mut self, is_recent: bool) -> bool {
-        while let Some((_, since, id)) = self.free.pop_if(|(why, ..)| is_recent || *why == Free::Idle) {
-            if self.by_id.get(&id).and_then(|seat| seat.free()).is_some_and(|(_, still)| still == since)
+        while let Some((_, since, id)) =
+            self.free.pop_if(|(why, ..)| is_recent || *why == Free::Idle)
+        {
+            if self
+                .by_id
+                .get(&id)
+                .and_then(|seat| seat.free())
+                .is_some_and(|(_, still)| still == since)
                 && let Some(seat) = self.by_id.remove(&id)
             {
                 self.leaving += 1;
@@ -333,7 +356,11 @@ mod tests {
         fifth.seat.began();
         fifth.seat.ended();
         let _sixth = places.take().unwrap();
-        assert_eq!(is_asked_to_leave([&a, &fourth, &fifth]), [true, false, false], "the fifth was idle for less time");
+        assert_eq!(
+            is_asked_to_leave([&a, &fourth, &fifth]),
+            [true, false, false],
+            "the fifth was idle for less time"
+        );
     }
 
     #[test]
@@ -354,7 +381,8 @@ mod tests {
     #[test]
     fn stalled_clients_lose_their_places_where_none_is_idle() {
         let epoch = Instant::now().checked_sub(2 * MOMENT).unwrap();
-        let places = Arc::new(Places { max: 3, epoch, taken: Mutex::default(), left: Notify::new() });
+        let places =
+            Arc::new(Places { max: 3, epoch, taken: Mutex::default(), left: Notify::new() });
         let [a, b, c] = [places.take().unwrap(), places.take().unwrap(), places.take().unwrap()];
         for (place, since) in [(&a, 2), (&b, 1)] {
             place.seat.began();
@@ -366,7 +394,11 @@ mod tests {
         fourth.seat.began();
         fourth.seat.stalled_since.store(u64::MAX / 2, Ordering::Relaxed);
         let fifth = places.take().unwrap();
-        assert_eq!(is_asked_to_leave([&a, &b, &fourth]), [false, true, false], "b was waited for longest, the fourth for a moment");
+        assert_eq!(
+            is_asked_to_leave([&a, &b, &fourth]),
+            [false, true, false],
+            "b was waited for longest, the fourth for a moment"
+        );
         fifth.seat.began();
         a.seat.goes_on();
         assert!(places.take().is_none());

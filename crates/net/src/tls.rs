@@ -40,7 +40,12 @@ pub(crate) enum Handshake {
 
 impl Tls {
     /// Shakes hands with a client. Meanwhile its connection is idle, and can be evicted.
-    pub(crate) async fn accept(&self, stream: TcpStream, place: &Place, closing: &Closing) -> Handshake {
+    pub(crate) async fn accept(
+        &self,
+        stream: TcpStream,
+        place: &Place,
+        closing: &Closing,
+    ) -> Handshake {
         let mut handshake = pin!(async {
             tokio::select! {
                 biased;

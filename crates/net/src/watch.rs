@@ -34,8 +34,19 @@ impl Watch {
     /// Of the connection that has this place.
     #[must_use]
     pub fn new(place: &Place) -> Self {
-        let (head, [answering, ended, no_room, endless, between, wanted, stays_open]) = Default::default();
-        Self { seat: Arc::clone(&place.seat), head, answering, ended, no_room, endless, between, wanted, stays_open }
+        let (head, [answering, ended, no_room, endless, between, wanted, stays_open]) =
+            Default::default();
+        Self {
+            seat: Arc::clone(&place.seat),
+            head,
+            answering,
+            ended,
+            no_room,
+            endless,
+            between,
+            wanted,
+            stays_open,
+        }
     }
 
     /// A request has come.

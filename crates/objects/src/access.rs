@@ -42,7 +42,8 @@ impl Access {
     /// Takes the variables that `lookup` knows. White space around a value is dropped, such as the CR of a file written on Windows,
     /// and an empty variable is not set. Values are checked by [`open`](crate::open).
     pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Self {
-        let values = VARIABLES.iter().filter_map(|&name| Some((name, lookup(name)?.trim().to_owned())));
+        let values =
+            VARIABLES.iter().filter_map(|&name| Some((name, lookup(name)?.trim().to_owned())));
         Self(values.filter(|(_, value)| !value.is_empty()).collect())
     }
 
@@ -68,10 +69,15 @@ impl Access {
     pub(crate) fn url(&self, names: &[&'static str]) -> Result<Option<Url>, PlaceError> {
         let Some((name, text)) = self.first(names) else { return Ok(None) };
         let url = Url::parse(text).ok().filter(|url| {
-            matches!(url.scheme(), "http" | "https") && !url.authority().contains('@') && url.as_str().parse::<http::Uri>().is_ok()
+            matches!(url.scheme(), "http" | "https")
+                && !url.authority().contains('@')
+                && url.as_str().parse::<http::Uri>().is_ok()
         });
-        url.map(Some)
-            .ok_or_else(|| PlaceError::new(format!("{name} is no address; give https://HOST or http://HOST:PORT, without a password")))
+        url.map(Some).ok_or_else(|| {
+            PlaceError::new(format!(
+                "{name} is no address; give https://HOST or http://HOST:PORT, without a password"
+            ))
+        })
     }
 }
 

@@ -52,7 +52,8 @@ impl From<Failure> for object_store::Error {
 
 /// The first error of a type in a chain of sources.
 pub(crate) fn cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
-    std::iter::successors(Some(error), |&error| error.source()).find_map(|error| error.downcast_ref())
+    std::iter::successors(Some(error), |&error| error.source())
+        .find_map(|error| error.downcast_ref())
 }
 
 /// The innermost cause of an error, on one line and of a length that a log can take.
@@ -64,5 +65,9 @@ pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
 /// Text from another machine, made fit for a message.
 pub(crate) fn one_line(text: &str) -> String {
     const CHARS_MAX: usize = 600;
-    text.trim().chars().take(CHARS_MAX).map(|character| if character.is_control() { ' ' } else { character }).collect()
+    text.trim()
+        .chars()
+        .take(CHARS_MAX)
+        .map(|character| if character.is_control() { ' ' } else { character })
+        .collect()
 }

@@ -51,15 +51,22 @@ impl FromStr for Place {
     type Err = PlaceError;
 
     fn from_str(text: &str) -> Result<Self, PlaceError> {
-        let scheme = text.trim_start().split_once(':').filter(|(scheme, _)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()));
+        let scheme = text
+            .trim_start()
+            .split_once(':')
+            .filter(|(scheme, _)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()));
         match scheme.map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest.strip_prefix("//"))) {
             _ if text.trim().is_empty() => Err(PlaceError(format!("the place is empty; {FORMS}"))),
             Some((scheme, Some(rest))) => match &*scheme {
                 "s3" => bucket(rest.trim_end()),
-                "http" | "https" => Err(PlaceError(format!("the address of the object storage belongs in AWS_ENDPOINT_URL; {FORMS}"))),
+                "http" | "https" => Err(PlaceError(format!(
+                    "the address of the object storage belongs in AWS_ENDPOINT_URL; {FORMS}"
+                ))),
                 _ => Err(PlaceError(format!("{scheme}:// is not supported; {FORMS}"))),
             },
-            Some((scheme, None)) if scheme == "s3" => Err(PlaceError(format!("`s3:` needs two slashes; {FORMS}"))),
+            Some((scheme, None)) if scheme == "s3" => {
+                Err(PlaceError(format!("`s3:` needs two slashes; {FORMS}")))
+            }
             _ => Ok(Path::new(text).into()),
         }
     }
@@ -89,10 +96,14 @@ fn bucket(address: &str) -> Result<Place, PlaceError> {
     let is_name = name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
     if !is_name || name.len() > BUCKET_NAME_BYTES_MAX {
-        return Err(PlaceError(format!("{name:?} is no name of a bucket, which has letters, digits, dots and hyphens")));
+        return Err(PlaceError(format!(
+            "{name:?} is no name of a bucket, which has letters, digits, dots and hyphens"
+        )));
     }
     let prefix = object_store::path::Path::parse(path).ok().filter(|_| !path.starts_with('/'));
-    let prefix = prefix.ok_or_else(|| PlaceError(format!("the path {path:?} has an empty part, `.`, `..` or a control character")))?;
+    let prefix = prefix.ok_or_else(|| {
+        PlaceError(format!("the path {path:?} has an empty part, `.`, `..` or a control character"))
+    })?;
     Ok(Place(Location::Bucket { name: name.to_owned(), prefix }))
 }
 
@@ -111,7 +122,11 @@ mod tests {
             ("./s3://x", "./s3:/x", true),
         ] {
             let place: Place = typed.parse().unwrap();
-            assert_eq!((&*place.to_string(), place.directory().is_some()), (shown, is_directory), "{typed}");
+            assert_eq!(
+                (&*place.to_string(), place.directory().is_some()),
+                (shown, is_directory),
+                "{typed}"
+            );
             assert_eq!(shown.parse(), Ok(place));
         }
     }

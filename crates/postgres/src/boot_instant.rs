@@ -12,7 +12,10 @@ pub(crate) struct BootInstant(Duration);
 impl BootInstant {
     pub(crate) fn now() -> Self {
         let time = clock_gettime(ClockId::Boottime);
-        Self(Duration::new(u64::try_from(time.tv_sec).unwrap_or_default(), u32::try_from(time.tv_nsec).unwrap_or_default()))
+        Self(Duration::new(
+            u64::try_from(time.tv_sec).unwrap_or_default(),
+            u32::try_from(time.tv_nsec).unwrap_or_default(),
+        ))
     }
 
     /// The time from this moment to a later one.

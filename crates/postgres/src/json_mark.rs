@@ -13,7 +13,11 @@ const MARK: &str = "application/json;revision=";
 
 /// The text to keep beside a value of this revision.
 pub(crate) fn marked(media_type: &MediaType, revision: Revision) -> Cow<'_, str> {
-    if media_type.is_json() { format!("{MARK}{revision}").into() } else { media_type.as_str().into() }
+    if media_type.is_json() {
+        format!("{MARK}{revision}").into()
+    } else {
+        media_type.as_str().into()
+    }
 }
 
 /// Whether the bytes of a value decide if it is JSON.
@@ -23,7 +27,11 @@ pub(crate) fn is_doubtful(kept: &str, revision: Revision) -> bool {
 }
 
 /// The media type of a value, from the text beside it. Without the value it is what the text says.
-pub(crate) fn media_type_of(kept: &str, revision: Revision, value: Option<&[u8]>) -> Result<Option<MediaType>, MediaTypeError> {
+pub(crate) fn media_type_of(
+    kept: &str,
+    revision: Revision,
+    value: Option<&[u8]>,
+) -> Result<Option<MediaType>, MediaTypeError> {
     let media_type = MediaType::new(kept)?;
     let is_other = value.is_some_and(|value| is_doubtful(kept, revision) && !is_json(value));
     Ok((!is_other).then_some(media_type))
@@ -52,9 +60,21 @@ mod tests {
             let found = media_type_of(&kept, here, Some(value.as_bytes()));
             assert_eq!(found.as_ref().map(Option::as_ref), Ok(expected), "{value:?} as {kept}");
         }
-        assert_eq!(media_type_of(MediaType::JSON, here, Some(b"\"\xff\"")), Ok(None), "JSON is text");
-        assert_eq!(MediaType::new(&marked(&json, here)), Ok(json), "as versions without marks read it");
+        assert_eq!(
+            media_type_of(MediaType::JSON, here, Some(b"\"\xff\"")),
+            Ok(None),
+            "JSON is text"
+        );
+        assert_eq!(
+            MediaType::new(&marked(&json, here)),
+            Ok(json),
+            "as versions without marks read it"
+        );
         let png = MediaType::new("image/png").expect("a media type");
-        assert_eq!(media_type_of(&marked(&png, here), before, Some(b"x")), Ok(Some(png)), "others have no mark");
+        assert_eq!(
+            media_type_of(&marked(&png, here), before, Some(b"x")),
+            Ok(Some(png)),
+            "others have no mark"
+        );
     }
 }

@@ -10,6 +10,11 @@ mod open;
 mod queued_write;
 mod redis_cache;
 
-pub use database::{DatabaseFacts, DatabaseParts, Distributed, Migrate, Pooling, PoolingError, PostgresConfig};
-pub use open::{distribute_postgres, examine_postgres, examine_redis, migrate_postgres, open_cached, open_postgres, open_postgres_at};
+pub use database::{
+    DatabaseFacts, DatabaseParts, Distributed, Migrate, Pooling, PoolingError, PostgresConfig,
+};
+pub use open::{
+    distribute_postgres, examine_postgres, examine_redis, migrate_postgres, open_cached,
+    open_postgres, open_postgres_at,
+};
 pub use redis_cache::{CacheConfig, CacheTimes, RedisFacts};

@@ -17,12 +17,17 @@ use crate::{
 ///
 /// # Errors
 /// [`OpenError::Database`]: what does not heal by itself, such as a wrong password or the tables of a newer version.
-pub fn open_postgres(config: PostgresConfig) -> BoxFuture<'static, Result<Arc<dyn BackingStore>, OpenError>> {
+pub fn open_postgres(
+    config: PostgresConfig,
+) -> BoxFuture<'static, Result<Arc<dyn BackingStore>, OpenError>> {
     Box::pin(PostgresStore::open(config, TimeSource::Database))
 }
 
 /// [`open_postgres`] with a clock that stands in for the database's: for tests that own time.
-pub fn open_postgres_at(config: PostgresConfig, clock: Arc<dyn Clock>) -> BoxFuture<'static, Result<Arc<dyn BackingStore>, OpenError>> {
+pub fn open_postgres_at(
+    config: PostgresConfig,
+    clock: Arc<dyn Clock>,
+) -> BoxFuture<'static, Result<Arc<dyn BackingStore>, OpenError>> {
     Box::pin(PostgresStore::open(config, TimeSource::Injected(clock)))
 }
 
@@ -31,7 +36,10 @@ pub fn open_postgres_at(config: PostgresConfig, clock: Arc<dyn Clock>) -> BoxFut
 ///
 /// # Errors
 /// [`OpenError::Cache`]: the URL can't be used.
-pub fn open_cached(backing_store: Arc<dyn BackingStore>, config: &CacheConfig) -> Result<Arc<dyn Store>, OpenError> {
+pub fn open_cached(
+    backing_store: Arc<dyn BackingStore>,
+    config: &CacheConfig,
+) -> Result<Arc<dyn Store>, OpenError> {
     Ok(Arc::new(Cached::start(backing_store, config)?))
 }
 
@@ -48,7 +56,9 @@ pub fn migrate_postgres(config: PostgresConfig) -> BoxFuture<'static, Result<usi
 ///
 /// # Errors
 /// As for [`migrate_postgres`]; or the database has no Citus, or it refuses.
-pub fn distribute_postgres(config: PostgresConfig) -> BoxFuture<'static, Result<(usize, Distributed), OpenError>> {
+pub fn distribute_postgres(
+    config: PostgresConfig,
+) -> BoxFuture<'static, Result<(usize, Distributed), OpenError>> {
     Box::pin(database::distribute(config))
 }
 
@@ -56,7 +66,9 @@ pub fn distribute_postgres(config: PostgresConfig) -> BoxFuture<'static, Result<
 ///
 /// # Errors
 /// [`OpenError::Database`]: it can't be reached, or refuses.
-pub fn examine_postgres(config: &PostgresConfig) -> BoxFuture<'_, Result<DatabaseFacts, OpenError>> {
+pub fn examine_postgres(
+    config: &PostgresConfig,
+) -> BoxFuture<'_, Result<DatabaseFacts, OpenError>> {
     Box::pin(database::examine(config))
 }
 

@@ -2,7 +2,9 @@
 //! clear a cache. A batch at a time and without conditions, so that keys which expire meanwhile cause no conflict.
 
 use kvstore_service::{BatchAnswer, BatchItem, Caller, Right, Session};
-use kvstore_types::{Consistency, Item, Key, Mutation, Projection, WriteBatch, limits::BATCH_ITEMS_MAX};
+use kvstore_types::{
+    Consistency, Item, Key, Mutation, Projection, WriteBatch, limits::BATCH_ITEMS_MAX,
+};
 
 use crate::{
     command::{Answer, Call},
@@ -14,23 +16,47 @@ use crate::{
 };
 
 /// FLUSHDB or FLUSHALL by itself.
-pub(crate) async fn flush(session: &Session<'_>, caller: &Caller, selected: Database, call: &Call) -> Answer {
+pub(crate) async fn flush(
+    session: &Session<'_>,
+    caller: &Caller,
+    selected: Database,
+    call: &Call,
+) -> Answer {
     let mut deleted = 0;
     for database in flushed_databases(call.spec.name, &call.arguments, selected)? {
         let mut listing = Listing::new(caller, Right::Write, database, "", None)?;
         while let Some(query) = listing.query(BATCH_ITEMS_MAX, Projection::Header) {
             let page = session.read_range(&query, Consistency::Linearizable).await?;
-            deleted += delete(session, page.page.entries.into_iter().map(|entry| entry.key).filter(|key| listing.shows(key))).await?;
+            deleted += delete(
+                session,
+                page.page
+                    .entries
+                    .into_iter()
+                    .map(|entry| entry.key)
+                    .filter(|key| listing.shows(key)),
+            )
+            .await?;
             listing.advance(page.page.next)?;
         }
     }
-    tracing::info!(by = caller.name(), command = call.spec.name, deleted, "a range of keys was deleted");
+    tracing::info!(
+        by = caller.name(),
+        command = call.spec.name,
+        deleted,
+        "a range of keys was deleted"
+    );
     Ok(Reply::OK)
 }
 
 /// DEL or UNLINK by itself. A wrong key or a missing right is found before the first batch.
-pub(crate) async fn delete_all(session: &Session<'_>, caller: &Caller, database: Database, call: &Call) -> Answer {
-    let keys = call.arguments.iter().map(|name| database.key(name)).collect::<Result<Vec<_>, _>>()?;
+pub(crate) async fn delete_all(
+    session: &Session<'_>,
+    caller: &Caller,
+    database: Database,
+    call: &Call,
+) -> Answer {
+    let keys =
+        call.arguments.iter().map(|name| database.key(name)).collect::<Result<Vec<_>, _>>()?;
     keys.iter().try_for_each(|key| caller.check_key(Right::Write, key))?;
     let mut deleted = 0;
     for keys in keys.chunks(BATCH_ITEMS_MAX) {
@@ -44,5 +70,8 @@ async fn delete(session: &Session<'_>, keys: impl Iterator<Item = Key>) -> Resul
     let items = keys.map(|key| Item { key, mutation: Mutation::Delete, condition: None }).collect();
     let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(0) };
     let BatchAnswer::Done { items, .. } = session.batch(batch).await? else { return Ok(0) };
-    Ok(items.iter().filter(|item| matches!(item, BatchItem::Deleted { was_there: true, .. })).count())
+    Ok(items
+        .iter()
+        .filter(|item| matches!(item, BatchItem::Deleted { was_there: true, .. }))
+        .count())
 }

@@ -34,8 +34,12 @@ const MEMORY_WAIT: Duration = Duration::from_secs(2);
 const INLINE_MATCH_STEPS_MAX: usize = 4 << 20;
 
 pub(crate) fn channel(name: &[u8]) -> Result<Channel, Failure> {
-    let channel = (name.len() <= Channel::NAME_CHARS_MAX * 4).then(|| Channel::new(&escape::to_text(name))).flatten();
-    channel.ok_or_else(|| format!("ERR a channel's name has at most {} characters", Channel::NAME_CHARS_MAX).into())
+    let channel = (name.len() <= Channel::NAME_CHARS_MAX * 4)
+        .then(|| Channel::new(&escape::to_text(name)))
+        .flatten();
+    channel.ok_or_else(|| {
+        format!("ERR a channel's name has at most {} characters", Channel::NAME_CHARS_MAX).into()
+    })
 }
 
 /// What can be subscribed to.
@@ -122,7 +126,14 @@ impl Channels {
             publishers: TaskTracker::new(),
             is_cancelled: AtomicBool::new(false),
         };
-        Ok(Arc::clone(registry.of(topic).entry(name).or_default().entry(connection).or_insert_with(|| Arc::new(subscription))))
+        Ok(Arc::clone(
+            registry
+                .of(topic)
+                .entry(name)
+                .or_default()
+                .entry(connection)
+                .or_insert_with(|| Arc::new(subscription)),
+        ))
     }
 
     /// After this call, the subscription adds no more messages to its mailbox.
@@ -176,21 +187,36 @@ impl Channels {
 
     /// Waits until the messages up to a log record are in their mailboxes.
     pub(crate) async fn wait_until_delivered(&self, record: u64) {
-        self.awaited.send_if_modified(|awaited| std::mem::replace(awaited, record.max(*awaited)) < record);
+        self.awaited
+            .send_if_modified(|awaited| std::mem::replace(awaited, record.max(*awaited)) < record);
         let _ = self.delivered.subscribe().wait_for(|delivered| *delivered >= record).await;
     }
 
-    fn receivers(&self, name: &[u8], channel: &Channel, deadline: Option<&Deadline>) -> Result<Vec<Arc<Subscription>>, Failure> {
+    fn receivers(
+        &self,
+        name: &[u8],
+        channel: &Channel,
+        deadline: Option<&Deadline>,
+    ) -> Result<Vec<Arc<Subscription>>, Failure> {
         let mut registry = self.registry.lock();
-        let patterns = if registry.patterns.keys().map(Bytes::len).sum::<usize>().saturating_mul(name.len()) <= INLINE_MATCH_STEPS_MAX {
-            matching(registry.patterns.keys(), name, deadline)?
-        } else {
-            let all: Vec<Bytes> = registry.patterns.keys().cloned().collect();
-            MutexGuard::unlocked(&mut registry, || tokio::task::block_in_place(|| matching(all.iter(), name, deadline)))?
-        };
+        let patterns =
+            if registry.patterns.keys().map(Bytes::len).sum::<usize>().saturating_mul(name.len())
+                <= INLINE_MATCH_STEPS_MAX
+            {
+                matching(registry.patterns.keys(), name, deadline)?
+            } else {
+                let all: Vec<Bytes> = registry.patterns.keys().cloned().collect();
+                MutexGuard::unlocked(&mut registry, || {
+                    tokio::task::block_in_place(|| matching(all.iter(), name, deadline))
+                })?
+            };
         let by_pattern = patterns.iter().filter_map(|pattern| registry.patterns.get(pattern));
-        let all = registry.channels.get(name).into_iter().chain(by_pattern).flat_map(HashMap::values);
-        Ok(all.filter(|subscription| subscription.caller.may_read(channel.permission_key())).cloned().collect())
+        let all =
+            registry.channels.get(name).into_iter().chain(by_pattern).flat_map(HashMap::values);
+        Ok(all
+            .filter(|subscription| subscription.caller.may_read(channel.permission_key()))
+            .cloned()
+            .collect())
     }
 
     /// Delivers messages until no subscriber is left, or until the change feed fails with an error that is not retryable, as it does
@@ -235,19 +261,28 @@ impl Channels {
     }
 
     async fn deliver(&self, channel: &Channel, entry: &Entry, round: u64) {
-        let (name, payload) = (Bytes::from(escape::to_bytes(channel.name())), entry.value.as_deref().unwrap_or_default());
+        let (name, payload) = (
+            Bytes::from(escape::to_bytes(channel.name())),
+            entry.value.as_deref().unwrap_or_default(),
+        );
         let mut receivers = self.receivers(&name, channel, None).unwrap_or_default();
         receivers.retain(|subscription| entry.header.revision > subscription.since);
         if receivers.is_empty() {
             return;
         }
-        let Some(share) = self.reserve(name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES).await else {
+        let Some(share) = self.reserve(name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES).await
+        else {
             return receivers.iter().for_each(|subscription| subscription.mailbox.fail());
         };
         // The payload is copied, because otherwise an unread message would keep its whole page of changes in memory.
-        let message = Arc::new(Message { channel: name, payload: Bytes::copy_from_slice(payload), share });
+        let message =
+            Arc::new(Message { channel: name, payload: Bytes::copy_from_slice(payload), share });
         for subscription in receivers {
-            subscription.mailbox.put((subscription.pattern.clone(), Arc::clone(&message)), round, &subscription.is_cancelled);
+            subscription.mailbox.put(
+                (subscription.pattern.clone(), Arc::clone(&message)),
+                round,
+                &subscription.is_cancelled,
+            );
         }
         tokio::task::consume_budget().await;
     }
@@ -263,7 +298,10 @@ impl Channels {
                 tokio::time::sleep(RETRY_PAUSE).await;
             } else {
                 let registry = self.registry.lock();
-                let longest = registry.all().map(|(_, subscription)| &subscription.mailbox).max_by_key(|mailbox| mailbox.bytes());
+                let longest = registry
+                    .all()
+                    .map(|(_, subscription)| &subscription.mailbox)
+                    .max_by_key(|mailbox| mailbox.bytes());
                 longest.filter(|mailbox| mailbox.bytes() > 0)?.fail();
             }
         }
@@ -271,11 +309,18 @@ impl Channels {
 }
 
 /// The patterns that match a channel's name. It can fail only if there is a deadline.
-fn matching<'a>(patterns: impl Iterator<Item = &'a Bytes>, name: &[u8], deadline: Option<&Deadline>) -> Result<Vec<Bytes>, Failure> {
+fn matching<'a>(
+    patterns: impl Iterator<Item = &'a Bytes>,
+    name: &[u8],
+    deadline: Option<&Deadline>,
+) -> Result<Vec<Bytes>, Failure> {
     let mut found = Vec::new();
     for pattern in patterns {
         let glob = Glob::new(pattern)?;
-        if deadline.map_or_else(|| Ok(glob.matches(name)), |deadline| glob.matches_before(name, deadline))? {
+        if deadline.map_or_else(
+            || Ok(glob.matches(name)),
+            |deadline| glob.matches_before(name, deadline),
+        )? {
             found.push(pattern.clone());
         }
     }

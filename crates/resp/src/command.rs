@@ -91,7 +91,8 @@ impl Spec {
 
     /// Whether it, or a command after it in a transaction, may use keys that are not known beforehand.
     pub(crate) fn may_block(&self) -> bool {
-        matches!(self.kind, Kind::Transfer | Kind::Listing | Kind::Flush | Kind::Script) || self.name == "select"
+        matches!(self.kind, Kind::Transfer | Kind::Listing | Kind::Flush | Kind::Script)
+            || self.name == "select"
     }
 
     /// Whether it is one of the hash commands, which work on the hash cache.
@@ -101,7 +102,8 @@ impl Spec {
 
     /// Whether it only concerns the presence, type or TTL of its keys.
     fn ignores_value(&self) -> bool {
-        matches!(self.name, "exists" | "touch" | "type" | "ttl" | "pttl" | "persist") || self.name.contains("expire")
+        matches!(self.name, "exists" | "touch" | "type" | "ttl" | "pttl" | "persist")
+            || self.name.contains("expire")
     }
 
     /// How many keys a call with so many arguments, its name included, has at most.
@@ -114,8 +116,13 @@ impl Spec {
         }
     }
 
-    pub(crate) fn names<'a>(&self, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
-        let counted = || arguments.get(1).and_then(|count| usize::try_from(integer(count)?).ok()).unwrap_or(0);
+    pub(crate) fn names<'a>(
+        &self,
+        arguments: &'a [Bytes],
+    ) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+        let counted = || {
+            arguments.get(1).and_then(|count| usize::try_from(integer(count)?).ok()).unwrap_or(0)
+        };
         let (skipped, step, count) = match self.keys {
             Keys::None => (0, 1, 0),
             Keys::First => (0, 1, 1),
@@ -144,7 +151,8 @@ impl Call {
             // Each byte of the pattern can be compared with each byte of the hash.
             ("hscan", _) => bytes,
             ("setrange", [_, offset, _]) => {
-                integer(offset).and_then(|offset| u32::try_from(offset).ok()).unwrap_or(0) as usize / STEP_BYTES
+                integer(offset).and_then(|offset| u32::try_from(offset).ok()).unwrap_or(0) as usize
+                    / STEP_BYTES
             }
             _ => 0,
         };
@@ -153,9 +161,13 @@ impl Call {
 
     /// Its keys. One that is not valid is left to the handler, which refuses it.
     pub(crate) fn keys(&self, database: Database) -> impl Iterator<Item = (Key, Need)> {
-        let answers_value = || self.arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"get"));
-        let need = if self.spec.name == "set" && !answers_value() { Need::Header } else { self.spec.need };
-        self.spec.names(&self.arguments).filter_map(move |name| Some((database.key(name).ok()?, need)))
+        let answers_value =
+            || self.arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"get"));
+        let need =
+            if self.spec.name == "set" && !answers_value() { Need::Header } else { self.spec.need };
+        self.spec
+            .names(&self.arguments)
+            .filter_map(move |name| Some((database.key(name).ok()?, need)))
     }
 }
 
@@ -167,7 +179,14 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn new(specs: &'static [Spec]) -> Self {
-        Self { specs, places: specs.iter().enumerate().map(|(place, spec)| (spec.name.as_bytes(), place)).collect() }
+        Self {
+            specs,
+            places: specs
+                .iter()
+                .enumerate()
+                .map(|(place, spec)| (spec.name.as_bytes(), place))
+                .collect(),
+        }
     }
 
     /// A command with its place in the table.
@@ -233,7 +252,10 @@ impl Context<'_> {
     }
 
     /// Runs a step whole or not at all.
-    pub(crate) fn atomically<T, E>(&mut self, step: impl FnOnce(&mut Context<'_>) -> Result<T, E>) -> Result<T, E> {
+    pub(crate) fn atomically<T, E>(
+        &mut self,
+        step: impl FnOnce(&mut Context<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
         let Self { node, table, client, view, state, deadline } = self;
         view.atomically(|view| step(&mut Context { node, table, client, view, state, deadline }))
     }
@@ -255,7 +277,10 @@ impl Context<'_> {
             _ if hashes.is_empty() || spec.ignores_value() => Ok(()),
             Kind::Script => hashes.write_all(self.view),
             Kind::Transfer | Kind::Flush => hashes.evict_all(self.view),
-            _ => spec.names(arguments).filter_map(|name| database.key(name).ok()).try_for_each(|key| hashes.evict(self.view, &key)),
+            _ => spec
+                .names(arguments)
+                .filter_map(|name| database.key(name).ok())
+                .try_for_each(|key| hashes.evict(self.view, &key)),
         }
     }
 }
@@ -276,6 +301,8 @@ pub(crate) fn whole_number(argument: &[u8]) -> Result<i64, Failure> {
 }
 
 /// The first arguments, which the arity guarantees, and the rest.
-pub(crate) fn split<const N: usize>(arguments: &[Bytes]) -> Result<(&[Bytes; N], &[Bytes]), Failure> {
+pub(crate) fn split<const N: usize>(
+    arguments: &[Bytes],
+) -> Result<(&[Bytes; N], &[Bytes]), Failure> {
     arguments.split_first_chunk().ok_or(crate::error::SYNTAX)
 }

@@ -63,7 +63,8 @@ impl<'a> Request<'a> {
             let Some(room @ 1..) = 128_usize.checked_sub(first.len()) else { break };
             first += &format!("'{}' ", shown(word.get(..room).unwrap_or(word)));
         }
-        format!("ERR unknown command '{}', with args beginning with: {first}", shown(self.word(0))).into()
+        format!("ERR unknown command '{}', with args beginning with: {first}", shown(self.word(0)))
+            .into()
     }
 }
 
@@ -125,19 +126,27 @@ impl Connection<'_> {
     /// Answers a command.
     pub(crate) async fn answer(&mut self, request: &Request<'_>, answer: Answer) -> io::Result<()> {
         let reply = answer.unwrap_or_else(Failure::into_reply);
-        let error = if let Reply::Error(text) = &reply { text.split(|byte| *byte == b' ').next() } else { None };
+        let error = if let Reply::Error(text) = &reply {
+            text.split(|byte| *byte == b' ').next()
+        } else {
+            None
+        };
         self.metrics.count(request.place, error.is_some(), 1);
         if error.is_some() {
             self.node.stats.errors.fetch_add(1, Ordering::Relaxed);
         }
         self.log(request, error);
-        let takes_reply = self.client.replies == Replies::On || Arc::make_mut(&mut self.client).takes_reply();
+        let takes_reply =
+            self.client.replies == Replies::On || Arc::make_mut(&mut self.client).takes_reply();
         if takes_reply { self.socket.send(reply, self.client.version).await } else { Ok(()) }
     }
 
     /// Counts and logs commands of one name whose replies are in the socket's buffer already.
     pub(crate) fn answered(&self, requests: &[Request<'_>]) {
-        requests.first().into_iter().for_each(|first| self.metrics.count(first.place, false, requests.len()));
+        requests
+            .first()
+            .into_iter()
+            .for_each(|first| self.metrics.count(first.place, false, requests.len()));
         if tracing::enabled!(target: "requests", tracing::Level::DEBUG) {
             requests.iter().for_each(|request| self.log(request, None));
         }
@@ -157,7 +166,12 @@ impl Connection<'_> {
     }
 
     pub(crate) fn unsubscribe_all(&mut self) {
-        for (topic, name) in self.subscriptions.take().into_iter().flat_map(|subscriptions| subscriptions.topics.into_keys()) {
+        for (topic, name) in self
+            .subscriptions
+            .take()
+            .into_iter()
+            .flat_map(|subscriptions| subscriptions.topics.into_keys())
+        {
             self.node.channels.unsubscribe(topic, &name, self.client.id);
         }
     }

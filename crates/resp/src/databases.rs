@@ -11,8 +11,10 @@ use crate::{
     numbers::integer,
 };
 
-const PREFIXES: [&str; DATABASES as usize] =
-    ["", "db1:", "db2:", "db3:", "db4:", "db5:", "db6:", "db7:", "db8:", "db9:", "db10:", "db11:", "db12:", "db13:", "db14:", "db15:"];
+const PREFIXES: [&str; DATABASES as usize] = [
+    "", "db1:", "db2:", "db3:", "db4:", "db5:", "db6:", "db7:", "db8:", "db9:", "db10:", "db11:",
+    "db12:", "db13:", "db14:", "db15:",
+];
 
 /// One of the databases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -20,7 +22,9 @@ pub(crate) struct Database(u8);
 
 impl Database {
     pub(crate) fn parse(text: &[u8]) -> Result<Self, Failure> {
-        let number = u8::try_from(integer(text).ok_or(NOT_INTEGER)?).ok().filter(|number| *number < DATABASES);
+        let number = u8::try_from(integer(text).ok_or(NOT_INTEGER)?)
+            .ok()
+            .filter(|number| *number < DATABASES);
         number.map(Self).ok_or(Failure::text("ERR DB index is out of range"))
     }
 
@@ -44,7 +48,11 @@ impl Database {
         match text.filter(|text| text.len() <= limit || text.chars().count() <= limit) {
             Some(text) if self.0 == 0 => Ok(text),
             Some(text) => Ok([self.prefix(), &text].concat().into()),
-            None => Err(format!("ERR the key has {} bytes; a key has 1 to {limit} characters in this database", name.len()).into()),
+            None => Err(format!(
+                "ERR the key has {} bytes; a key has 1 to {limit} characters in this database",
+                name.len()
+            )
+            .into()),
         }
     }
 
@@ -59,7 +67,9 @@ impl Database {
 
     /// The database that a key belongs to. For a prefix, it is the database of all keys with that prefix, or 0 if they can differ.
     pub(crate) fn of(text: &str) -> Self {
-        let other = text.starts_with("db").then(|| Self::all().skip(1).find(|database| text.starts_with(database.prefix())));
+        let other = text
+            .starts_with("db")
+            .then(|| Self::all().skip(1).find(|database| text.starts_with(database.prefix())));
         other.flatten().unwrap_or_default()
     }
 }

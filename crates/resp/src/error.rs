@@ -7,15 +7,19 @@ use kvstore_service::{Reason, Refusal, RefusalClass, ServiceError, Unauthenticat
 use crate::reply::Reply;
 
 pub(crate) const SYNTAX: Failure = Failure::text("ERR syntax error");
-pub(crate) const NOT_INTEGER: Failure = Failure::text("ERR value is not an integer or out of range");
+pub(crate) const NOT_INTEGER: Failure =
+    Failure::text("ERR value is not an integer or out of range");
 pub(crate) const NOT_FLOAT: Failure = Failure::text("ERR value is not a valid float");
 pub(crate) const OVERFLOW: Failure = Failure::text("ERR increment or decrement would overflow");
 pub(crate) const NOT_FINITE: Failure = Failure::text("ERR increment would produce NaN or Infinity");
-pub(crate) const WRONG_TYPE: Failure = Failure::text("WRONGTYPE Operation against a key holding the wrong kind of value");
+pub(crate) const WRONG_TYPE: Failure =
+    Failure::text("WRONGTYPE Operation against a key holding the wrong kind of value");
 pub(crate) const NO_AUTH: Failure = Failure::text("NOAUTH Authentication required.");
 pub(crate) const TOO_LONG: Failure = Failure::Limit("it has run for too long, and was undone");
-pub(crate) const REPLY_TOO_LARGE: Failure = Failure::Limit("the reply is too large; ask for less at a time");
-pub(crate) const ABANDONED: Failure = Failure::Limit("the command was stopped because the client closed the connection");
+pub(crate) const REPLY_TOO_LARGE: Failure =
+    Failure::Limit("the reply is too large; ask for less at a time");
+pub(crate) const ABANDONED: Failure =
+    Failure::Limit("the command was stopped because the client closed the connection");
 
 /// Why a command failed.
 #[derive(Debug, Clone)]
@@ -50,7 +54,12 @@ impl Failure {
         match error {
             ViewError::Service(ServiceError::Refused(pending)) => {
                 let refusal = pending.report();
-                format!("{} {} ({})", first_word(&refusal), refusal.detail().replace(IDEMPOTENCY_HINT, ""), refusal.reason.word())
+                format!(
+                    "{} {} ({})",
+                    first_word(&refusal),
+                    refusal.detail().replace(IDEMPOTENCY_HINT, ""),
+                    refusal.reason.word()
+                )
             }
             ViewError::Service(ServiceError::RightsEnded) => NO_AUTH.into_text(),
             ViewError::Service(error @ ServiceError::Forbidden { .. }) => format!("NOPERM {error}"),
@@ -99,7 +108,14 @@ const fn first_word(refusal: &Refusal) -> &'static str {
         (RefusalClass::OutcomeUnknown, _) => "UNKNOWN",
         (RefusalClass::NoSpace, _) => "OOM",
         (_, Reason::DatabaseReadOnly | Reason::DataDamaged) => "READONLY",
-        (_, Reason::NoLeader | Reason::NoMajority | Reason::LeaderUnreachable | Reason::NodeBehind | Reason::NodeRemoved) => "CLUSTERDOWN",
+        (
+            _,
+            Reason::NoLeader
+            | Reason::NoMajority
+            | Reason::LeaderUnreachable
+            | Reason::NodeBehind
+            | Reason::NodeRemoved,
+        ) => "CLUSTERDOWN",
         // This node can no longer serve requests, so the client must use another one.
         _ if !refusal.is_retryable() => "CLUSTERDOWN",
         _ => "TRYAGAIN",

@@ -50,7 +50,9 @@ pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
 }
 
 fn byte_of(character: char) -> Option<u8> {
-    u8::try_from(u32::from(character).checked_sub(FIRST)?).ok().filter(|byte| *byte == 0 || !byte.is_ascii())
+    u8::try_from(u32::from(character).checked_sub(FIRST)?)
+        .ok()
+        .filter(|byte| *byte == 0 || !byte.is_ascii())
 }
 
 #[cfg(test)]
@@ -61,7 +63,8 @@ mod tests {
     fn all_bytes_come_back() {
         let special = [0, b'a', 0x80, 0x8F, 0xB8, 0xBA, 0xBF, 0xC3, LEAD, 0xFF];
         for number in 0..100_000_usize {
-            let bytes: Vec<u8> = (0..5).map(|place| special[number / 10_usize.pow(place) % 10]).collect();
+            let bytes: Vec<u8> =
+                (0..5).map(|place| special[number / 10_usize.pow(place) % 10]).collect();
             let text = to_text(&bytes);
             assert!(!text.contains('\0'), "{bytes:?}");
             assert_eq!(to_bytes(&text), bytes);

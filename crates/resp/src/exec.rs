@@ -23,7 +23,11 @@ impl Connection<'_> {
         if self.queue.is_some() {
             return Err(Failure::text("ERR MULTI calls can not be nested"));
         }
-        self.queue = Some(Box::new(Queue { calls: Vec::new(), share: self.node.service.budget().nothing(), is_aborted: false }));
+        self.queue = Some(Box::new(Queue {
+            calls: Vec::new(),
+            share: self.node.service.budget().nothing(),
+            is_aborted: false,
+        }));
         Ok(Reply::OK)
     }
 
@@ -39,15 +43,26 @@ impl Connection<'_> {
             return Err(Failure::text("ERR Command not allowed inside a transaction"));
         }
         if let Some(queue) = self.queue.as_mut().filter(|queue| !queue.is_aborted) {
-            let bytes = arguments.iter().map(|argument| argument.len() + size_of::<Bytes>()).sum::<usize>() + ITEM_OVERHEAD_BYTES;
-            if queue.share.bytes() + bytes as u64 > self.node.service.limits().body_bytes_max as u64 {
-                return Err(Failure::Limit("the commands of the transaction are larger than max_body_bytes"));
+            let bytes =
+                arguments.iter().map(|argument| argument.len() + size_of::<Bytes>()).sum::<usize>()
+                    + ITEM_OVERHEAD_BYTES;
+            if queue.share.bytes() + bytes as u64 > self.node.service.limits().body_bytes_max as u64
+            {
+                return Err(Failure::Limit(
+                    "the commands of the transaction are larger than max_body_bytes",
+                ));
             }
             if !queue.share.grow(bytes as u64) {
                 return Err(Reason::MemoryFull.into());
             }
             // Copies, or each would keep the buffer that it came in.
-            queue.calls.push(Call { spec, arguments: arguments.iter().map(|argument| Bytes::copy_from_slice(argument)).collect() });
+            queue.calls.push(Call {
+                spec,
+                arguments: arguments
+                    .iter()
+                    .map(|argument| Bytes::copy_from_slice(argument))
+                    .collect(),
+            });
         }
         Ok(Reply::status("QUEUED"))
     }
@@ -62,7 +77,9 @@ impl Connection<'_> {
 
     pub(crate) fn watched(&mut self) -> &mut Watched {
         let budget = self.node.service.budget();
-        self.watched.get_or_insert_with(|| Box::new(Watched { keys: Vec::new(), is_broken: false, share: budget.nothing() }))
+        self.watched.get_or_insert_with(|| {
+            Box::new(Watched { keys: Vec::new(), is_broken: false, share: budget.nothing() })
+        })
     }
 
     pub(crate) async fn watch(&mut self, session: &Session<'_>, names: &[Bytes]) -> Answer {
@@ -77,7 +94,10 @@ impl Connection<'_> {
         }
         for name in names {
             let key = database.key(name)?;
-            let entry = session.read_value(&key, Projection::Header, Consistency::Linearizable).await?.entry;
+            let entry = session
+                .read_value(&key, Projection::Header, Consistency::Linearizable)
+                .await?
+                .entry;
             if !watched.share.grow((key.as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64) {
                 return Err(Reason::MemoryFull.into());
             }
@@ -88,16 +108,28 @@ impl Connection<'_> {
     }
 
     /// Gives the one answer of EXEC.
-    pub(crate) async fn exec(&mut self, session: &Session<'_>, caller: &Arc<Caller>) -> Result<Answers, Failure> {
-        let Queue { calls, share: _share, is_aborted } = *self.queue.take().ok_or(Failure::text("ERR EXEC without MULTI"))?;
-        let (watched, is_broken) = self.watched.take().map(|watched| (watched.keys, watched.is_broken)).unwrap_or_default();
+    pub(crate) async fn exec(
+        &mut self,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+    ) -> Result<Answers, Failure> {
+        let Queue { calls, share: _share, is_aborted } =
+            *self.queue.take().ok_or(Failure::text("ERR EXEC without MULTI"))?;
+        let (watched, is_broken) = self
+            .watched
+            .take()
+            .map(|watched| (watched.keys, watched.is_broken))
+            .unwrap_or_default();
         if is_aborted {
-            return Err(Failure::text("EXECABORT Transaction discarded because of previous errors."));
+            return Err(Failure::text(
+                "EXECABORT Transaction discarded because of previous errors.",
+            ));
         }
         if is_broken {
             return Ok(Answers::new(vec![Ok(Reply::NullArray)]));
         }
-        let changes_client = calls.iter().any(|call| matches!(call.spec.kind, Kind::Session | Kind::Plain));
+        let changes_client =
+            calls.iter().any(|call| matches!(call.spec.kind, Kind::Session | Kind::Plain));
         let keys = watched.iter().map(|(key, _)| key.clone()).collect();
         let plan = Plan { calls: calls.into(), watched: keys, retries: RETRIES_MAX };
         let body = move |context: &mut Context<'_>, calls: &[Call]| {
@@ -106,11 +138,14 @@ impl Connection<'_> {
                     return Ok(Answers::new(vec![Ok(Reply::NullArray)]));
                 }
             }
-            let Answers { all, meter } = Answers::of(context, calls, |failure| !matches!(failure, Failure::Text(_)))?;
-            let replies = all.into_iter().map(|answer| answer.unwrap_or_else(Failure::into_reply)).collect();
+            let Answers { all, meter } =
+                Answers::of(context, calls, |failure| !matches!(failure, Failure::Text(_)))?;
+            let replies =
+                all.into_iter().map(|answer| answer.unwrap_or_else(Failure::into_reply)).collect();
             Ok(Answers { all: vec![Ok(Reply::Array(replies))], meter })
         };
-        let answers = self.transact(session, caller, plan, body).await?.ok_or(Reason::Contention)?;
+        let answers =
+            self.transact(session, caller, plan, body).await?.ok_or(Reason::Contention)?;
         if changes_client {
             self.register();
         }

@@ -43,7 +43,11 @@ impl<'a> Glob<'a> {
         self.search(name, || deadline.check())
     }
 
-    fn search(self, mut name: &[u8], check: impl Fn() -> Result<(), Failure>) -> Result<bool, Failure> {
+    fn search(
+        self,
+        mut name: &[u8],
+        check: impl Fn() -> Result<(), Failure>,
+    ) -> Result<bool, Failure> {
         let (mut pattern, mut last_star, mut backtracks) = (self.0, None, 0_usize);
         loop {
             match (pattern, name) {
@@ -77,7 +81,9 @@ fn step(pattern: &[u8], byte: u8) -> Option<&[u8]> {
         [b'?', after @ ..] => return Some(after),
         [b'[', b'^', class @ ..] => (true, class),
         [b'[', class @ ..] => (false, class),
-        [b'\\', literal, after @ ..] | [literal, after @ ..] => return (*literal == byte).then_some(after),
+        [b'\\', literal, after @ ..] | [literal, after @ ..] => {
+            return (*literal == byte).then_some(after);
+        }
     };
     let mut is_member = false;
     loop {

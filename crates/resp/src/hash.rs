@@ -44,11 +44,19 @@ pub(crate) struct Hash {
 
 impl Hash {
     /// Parses a stored value. `reserve` is called with the memory that the hash needs so far.
-    pub(crate) fn parse(content: &Content, reserve: &mut dyn FnMut(usize) -> Result<(), Failure>) -> Result<Self, Failure> {
-        let json = is_hash(content).then(|| std::str::from_utf8(&content.bytes).ok()).flatten().ok_or(WRONG_TYPE)?;
+    pub(crate) fn parse(
+        content: &Content,
+        reserve: &mut dyn FnMut(usize) -> Result<(), Failure>,
+    ) -> Result<Self, Failure> {
+        let json = is_hash(content)
+            .then(|| std::str::from_utf8(&content.bytes).ok())
+            .flatten()
+            .ok_or(WRONG_TYPE)?;
         let mut failure = WRONG_TYPE;
         let parser = Parser { document: &content.bytes, reserve, failure: &mut failure };
-        let fields = serde_json::Deserializer::from_str(json).deserialize_map(parser).map_err(|_| failure)?;
+        let fields = serde_json::Deserializer::from_str(json)
+            .deserialize_map(parser)
+            .map_err(|_| failure)?;
         Ok(Self { fields, ..Self::default() })
     }
 
@@ -67,7 +75,10 @@ impl Hash {
 
     /// The names and values in the order in which the fields were added.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = [Element<'_>; 2]> {
-        self.fields.iter().filter(|(_, json)| !json.is_empty()).map(|(name, json)| [Element::Name(name), Element::Value(json)])
+        self.fields
+            .iter()
+            .filter(|(_, json)| !json.is_empty())
+            .map(|(name, json)| [Element::Name(name), Element::Value(json)])
     }
 
     /// Returns whether the field is new.
@@ -86,14 +97,19 @@ impl Hash {
 
     /// Returns whether the field existed.
     pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
-        let existed = self.fields.get_mut(escape::to_text(field).as_bytes()).is_some_and(|json| !std::mem::take(json).is_empty());
+        let existed = self
+            .fields
+            .get_mut(escape::to_text(field).as_bytes())
+            .is_some_and(|json| !std::mem::take(json).is_empty());
         self.deleted += usize::from(existed);
         self.is_changed |= existed;
         existed
     }
 
     pub(crate) fn to_json(&self) -> Bytes {
-        let mut json = Vec::with_capacity(self.fields.iter().map(|(name, value)| name.len() + value.len() + 4).sum::<usize>() + 1);
+        let mut json = Vec::with_capacity(
+            self.fields.iter().map(|(name, value)| name.len() + value.len() + 4).sum::<usize>() + 1,
+        );
         for (name, value) in self.fields.iter().filter(|(_, value)| !value.is_empty()) {
             json.push(if json.is_empty() { b'{' } else { b',' });
             // Writing a string to memory cannot fail.
@@ -178,7 +194,9 @@ impl<'de> Visitor<'de> for Parser<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut fields = IndexMap::new();
         while let Some((name, value)) = map.next_entry::<&RawValue, &RawValue>()? {
-            let name = match unquote(name.get().as_bytes()).ok_or_else(|| de::Error::custom("the name is not valid"))? {
+            let name = match unquote(name.get().as_bytes())
+                .ok_or_else(|| de::Error::custom("the name is not valid"))?
+            {
                 Cow::Borrowed(name) => self.document.slice_ref(name.as_bytes()),
                 Cow::Owned(name) => name.into(),
             };

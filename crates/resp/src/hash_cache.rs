@@ -34,7 +34,12 @@ impl HashCache {
     }
 
     /// Takes a hash out of the cache, or parses it. A missing key is an empty hash. The caller must pass the result to [`Self::keep`].
-    pub(crate) fn open(&mut self, view: &mut View, budget: &Budget, key: &Key) -> Result<OpenHash, Failure> {
+    pub(crate) fn open(
+        &mut self,
+        view: &mut View,
+        budget: &Budget,
+        key: &Key,
+    ) -> Result<OpenHash, Failure> {
         let content = view.get(key, Projection::Full)?;
         match (content, self.0.remove(key)) {
             (None, _) => Ok(OpenHash::default()),
@@ -119,7 +124,11 @@ impl OpenHash {
 
     /// A TTL in the past deletes the key without telling the cache.
     fn write_if_present(&mut self, view: &mut View, key: &Key) -> Result<(), Failure> {
-        if self.hash.is_changed && view.contains(key, Right::Write)? { self.write(view, key) } else { Ok(()) }
+        if self.hash.is_changed && view.contains(key, Right::Write)? {
+            self.write(view, key)
+        } else {
+            Ok(())
+        }
     }
 
     /// Deleting the last field deletes the key.
@@ -132,7 +141,8 @@ impl OpenHash {
         } else {
             let (bytes, ttl) = (self.hash.to_json(), view.ttl_before_write(key)?.flatten());
             let length = bytes.len();
-            view.put(key, Content { bytes, media_type: Some(MediaType::json()), ttl }).map(|()| length)?
+            view.put(key, Content { bytes, media_type: Some(MediaType::json()), ttl })
+                .map(|()| length)?
         };
         (self.hash.is_changed, self.growth_bytes) = (false, 0);
         Ok(())
@@ -141,6 +151,7 @@ impl OpenHash {
 
 /// One hash reserves at most a third of the budget, so that any stored hash can be used on an idle server.
 fn reserve(share: &mut Option<Reservation>, budget: &Budget, bytes: usize) -> Result<(), Failure> {
-    let is_reserved = share.get_or_insert_with(|| budget.nothing()).set((bytes as u64).min(budget.limit() / 3));
+    let is_reserved =
+        share.get_or_insert_with(|| budget.nothing()).set((bytes as u64).min(budget.limit() / 3));
     if is_reserved { Ok(()) } else { Err(Reason::MemoryFull.into()) }
 }

@@ -65,7 +65,8 @@ impl Keyspace {
     pub(crate) async fn refresh(&self, service: &Service, caller: &Arc<Caller>) {
         let Some(estimate) = self.estimate(caller) else { return };
         let is_due = estimate.send_if_modified(|estimate| {
-            let is_due = !estimate.is_counting && estimate.next_count.is_none_or(|at| Instant::now() >= at);
+            let is_due =
+                !estimate.is_counting && estimate.next_count.is_none_or(|at| Instant::now() >= at);
             estimate.is_counting |= is_due;
             is_due
         });
@@ -73,11 +74,16 @@ impl Keyspace {
             tokio::spawn(recount(service.clone(), Arc::clone(caller), estimate.clone()));
         }
         let mut changes = estimate.subscribe();
-        let _ = tokio::time::timeout(WAIT_MAX, changes.wait_for(|estimate| !estimate.is_counting || estimate.is_slow)).await;
+        let _ = tokio::time::timeout(
+            WAIT_MAX,
+            changes.wait_for(|estimate| !estimate.is_counting || estimate.is_slow),
+        )
+        .await;
     }
 
     fn estimate(&self, caller: &Caller) -> Option<watch::Sender<Estimate>> {
-        let prefixes: Vec<String> = caller.prefixes(Right::Read).ok()?.into_iter().map(Into::into).collect();
+        let prefixes: Vec<String> =
+            caller.prefixes(Right::Read).ok()?.into_iter().map(Into::into).collect();
         let mut estimates = self.0.lock();
         Some(estimates.get(&prefixes).unwrap_or_else(|| {
             let estimate = watch::Sender::default();
@@ -95,22 +101,35 @@ async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<
         // `INFO` must work while the store is failing, so an error keeps the previous counts.
         estimate.counts = counts.unwrap_or(estimate.counts);
         estimate.is_slow = duration > WAIT_MAX;
-        let is_cheap = !estimate.is_slow && estimate.counts.iter().map(|count| count.keys).sum::<usize>() < FEW_KEYS;
-        estimate.next_count = Some(Instant::now() + if is_cheap { Duration::ZERO } else { duration * REUSE_FACTOR });
+        let is_cheap = !estimate.is_slow
+            && estimate.counts.iter().map(|count| count.keys).sum::<usize>() < FEW_KEYS;
+        estimate.next_count =
+            Some(Instant::now() + if is_cheap { Duration::ZERO } else { duration * REUSE_FACTOR });
         estimate.is_counting = false;
     });
 }
 
 /// Counts the keys of all databases in one pass. If that takes too long, the result is a lower bound.
-async fn count(service: &Service, caller: &Caller, estimate: &watch::Sender<Estimate>, started: Instant) -> Result<Counts, Failure> {
+async fn count(
+    service: &Service,
+    caller: &Caller,
+    estimate: &watch::Sender<Estimate>,
+    started: Instant,
+) -> Result<Counts, Failure> {
     // The count is not a command, so it does not use up the token's rate.
     let (session, _) = service.enter_run(caller, 0, Demand::Control)?;
     let (mut listing, mut counts) = (Listing::of_all_databases(caller)?, Counts::default());
-    while let Some(query) = listing.query(PAGE_ENTRIES_MAX, Projection::Header).filter(|_| started.elapsed() < LISTING_TIME_MAX) {
+    while let Some(query) = listing
+        .query(PAGE_ENTRIES_MAX, Projection::Header)
+        .filter(|_| started.elapsed() < LISTING_TIME_MAX)
+    {
         let page = session.read_range(&query, Consistency::Stale).await?.page;
         for entry in &page.entries {
             let database = Database::of(entry.key.as_str());
-            if let Some(count) = counts.get_mut(usize::from(database.number())).filter(|_| entry.key.as_str() != database.prefix()) {
+            if let Some(count) = counts
+                .get_mut(usize::from(database.number()))
+                .filter(|_| entry.key.as_str() != database.prefix())
+            {
                 count.keys += 1;
                 count.expiring += usize::from(entry.header.expires_at.is_some());
             }

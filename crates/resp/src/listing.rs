@@ -17,8 +17,20 @@ pub(crate) struct Listing {
 
 impl Listing {
     /// The keys whose names begin with `start`, as far as the caller has this right over them.
-    pub(crate) fn new(caller: &Caller, right: Right, database: Database, start: &str, after: Option<Key>) -> Result<Self, Failure> {
-        Self::with_prefix(caller, right, Some(database), &[database.prefix(), &escape::to_text(start.as_bytes())].concat(), after)
+    pub(crate) fn new(
+        caller: &Caller,
+        right: Right,
+        database: Database,
+        start: &str,
+        after: Option<Key>,
+    ) -> Result<Self, Failure> {
+        Self::with_prefix(
+            caller,
+            right,
+            Some(database),
+            &[database.prefix(), &escape::to_text(start.as_bytes())].concat(),
+            after,
+        )
     }
 
     /// All keys that the caller may read.
@@ -26,17 +38,28 @@ impl Listing {
         Self::with_prefix(caller, Right::Read, None, "", None)
     }
 
-    fn with_prefix(caller: &Caller, right: Right, database: Option<Database>, wanted: &str, after: Option<Key>) -> Result<Self, Failure> {
+    fn with_prefix(
+        caller: &Caller,
+        right: Right,
+        database: Option<Database>,
+        wanted: &str,
+        after: Option<Key>,
+    ) -> Result<Self, Failure> {
         let within = |granted: &str| match granted {
             _ if wanted.starts_with(granted) => Some(wanted.to_owned()),
             _ => granted.starts_with(wanted).then(|| granted.to_owned()),
         };
-        let mut prefixes: Vec<String> = caller.prefixes(right)?.into_iter().filter_map(within).collect();
+        let mut prefixes: Vec<String> =
+            caller.prefixes(right)?.into_iter().filter_map(within).collect();
         // A prefix within another database has no keys to show, and skipping that database would move the cursor out of its range.
         prefixes.retain(|prefix| database.is_none_or(|database| Database::of(prefix) == database));
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
-        prefixes.retain(|prefix| after.as_ref().is_none_or(|after| after.as_str().starts_with(prefix) || after.as_str() < prefix.as_str()));
+        prefixes.retain(|prefix| {
+            after.as_ref().is_none_or(|after| {
+                after.as_str().starts_with(prefix) || after.as_str() < prefix.as_str()
+            })
+        });
         prefixes.reverse();
         Ok(Self { database, prefixes, after })
     }
@@ -44,12 +67,19 @@ impl Listing {
     /// The next page; `None` at the end.
     pub(crate) fn query(&self, limit: usize, projection: Projection) -> Option<RangeQuery> {
         let range = KeyRange::prefix(self.prefixes.last()?);
-        Some(RangeQuery { after: self.after.clone().filter(|after| range.contains(after)), limit, projection, ..RangeQuery::of(range) })
+        Some(RangeQuery {
+            after: self.after.clone().filter(|after| range.contains(after)),
+            limit,
+            projection,
+            ..RangeQuery::of(range)
+        })
     }
 
     /// Whether a key of a page belongs to the database.
     pub(crate) fn shows(&self, key: &Key) -> bool {
-        self.database.is_none_or(|database| Database::of(key.as_str()) == database && key.as_str() != database.prefix())
+        self.database.is_none_or(|database| {
+            Database::of(key.as_str()) == database && key.as_str() != database.prefix()
+        })
     }
 
     /// Continues after a page. `next` is the last key that the page examined, or `None` at the end of its range.
@@ -61,9 +91,12 @@ impl Listing {
         let owner = Database::of(next.as_str());
         let is_foreign = self.database.is_some_and(|database| database != owner);
         let after = is_foreign.then(|| last_key_with(owner.prefix())).flatten().unwrap_or(next);
-        let is_in_range = self.prefixes.last().is_some_and(|prefix| after.as_str().starts_with(prefix));
+        let is_in_range =
+            self.prefixes.last().is_some_and(|prefix| after.as_str().starts_with(prefix));
         if !is_in_range || self.after.as_ref().is_some_and(|before| after <= *before) {
-            return Err(Failure::Limit("the listing made no progress and was stopped; please report this bug"));
+            return Err(Failure::Limit(
+                "the listing made no progress and was stopped; please report this bug",
+            ));
         }
         self.after = Some(after);
         Ok(())
@@ -77,5 +110,8 @@ impl Listing {
 
 /// The greatest key that begins with a prefix.
 fn last_key_with(prefix: &str) -> Option<Key> {
-    Key::new(&prefix.chars().chain(std::iter::repeat(char::MAX)).take(KEY_CHARS_MAX).collect::<String>()).ok()
+    Key::new(
+        &prefix.chars().chain(std::iter::repeat(char::MAX)).take(KEY_CHARS_MAX).collect::<String>(),
+    )
+    .ok()
 }

@@ -78,7 +78,9 @@ impl Mailbox {
         queue.meter.release_to(entries_bytes);
         let kind = Reply::bulk(if pattern.is_some() { "pmessage" } else { "message" });
         // The payload keeps the message's reservation until it is sent.
-        let parts = pattern.into_iter().chain([message.channel.clone(), keep_alive(message.payload.clone(), message)]);
+        let parts = pattern
+            .into_iter()
+            .chain([message.channel.clone(), keep_alive(message.payload.clone(), message)]);
         Ok(Some(Reply::Push([kind].into_iter().chain(parts.map(Reply::Bulk)).collect())))
     }
 
@@ -92,7 +94,8 @@ impl Mailbox {
             return;
         }
         let limit = MAILBOX_BYTES_MAX.min(self.budget.limit() / 2);
-        let is_slow = std::mem::replace(&mut queue.round, round) != round && (queue.bytes >= limit || queue.stalled_bytes >= limit / 2);
+        let is_slow = std::mem::replace(&mut queue.round, round) != round
+            && (queue.bytes >= limit || queue.stalled_bytes >= limit / 2);
         if is_slow || queue.meter.add(&self.budget, ENTRY_BYTES).is_err() {
             drop(queue);
             return self.fail();

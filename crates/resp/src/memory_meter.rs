@@ -26,7 +26,11 @@ impl MemoryMeter {
         if total > SEND_BYTES && total as u64 > self.share.as_ref().map_or(0, Reservation::bytes) {
             let wanted = total.next_multiple_of(SEND_BYTES) as u64;
             if !self.share.get_or_insert_with(|| budget.nothing()).set(wanted) {
-                return Err(if wanted > budget.limit() / 2 { REPLY_TOO_LARGE } else { Reason::MemoryFull.into() });
+                return Err(if wanted > budget.limit() / 2 {
+                    REPLY_TOO_LARGE
+                } else {
+                    Reason::MemoryFull.into()
+                });
             }
         }
         self.bytes = total;

@@ -20,23 +20,40 @@ pub(crate) struct Metrics(Vec<Handles>);
 
 impl Metrics {
     pub(crate) fn new(table: &Table) -> Self {
-        describe_counter!("kvstore_redis_commands_total", "Completed Redis protocol commands. The result is `ok` or `error`.");
+        describe_counter!(
+            "kvstore_redis_commands_total",
+            "Completed Redis protocol commands. The result is `ok` or `error`."
+        );
         describe_histogram!(
             "kvstore_redis_run_duration_seconds",
             Unit::Seconds,
             "Time to execute a group of pipelined commands of one kind, labeled with its first command."
         );
-        Self(table.specs.iter().map(|spec| spec.name).chain(["unknown"]).map(|name| Handles { name, ..Handles::default() }).collect())
+        Self(
+            table
+                .specs
+                .iter()
+                .map(|spec| spec.name)
+                .chain(["unknown"])
+                .map(|name| Handles { name, ..Handles::default() })
+                .collect(),
+        )
     }
 
     pub(crate) fn count(&self, place: usize, has_failed: bool, commands: usize) {
         let Some(Handles { name, succeeded, failed, .. }) = self.0.get(place) else { return };
         let (handle, result) = if has_failed { (failed, "error") } else { (succeeded, "ok") };
-        handle.get_or_init(|| counter!("kvstore_redis_commands_total", "command" => *name, "result" => result)).increment(commands as u64);
+        handle
+            .get_or_init(
+                || counter!("kvstore_redis_commands_total", "command" => *name, "result" => result),
+            )
+            .increment(commands as u64);
     }
 
     pub(crate) fn time(&self, place: usize, took: Duration) {
         let Some(Handles { name, duration, .. }) = self.0.get(place) else { return };
-        duration.get_or_init(|| histogram!("kvstore_redis_run_duration_seconds", "command" => *name)).record(took.as_secs_f64());
+        duration
+            .get_or_init(|| histogram!("kvstore_redis_run_duration_seconds", "command" => *name))
+            .record(took.as_secs_f64());
     }
 }

@@ -14,7 +14,9 @@ pub(crate) fn integer(text: &[u8]) -> Option<i64> {
         return None;
     }
     digits.iter().try_fold(0_i64, |number, digit| {
-        number.checked_mul(10)?.checked_add(sign * i64::from(digit.is_ascii_digit().then(|| digit - b'0')?))
+        number
+            .checked_mul(10)?
+            .checked_add(sign * i64::from(digit.is_ascii_digit().then(|| digit - b'0')?))
     })
 }
 
@@ -47,7 +49,10 @@ impl Float {
                 let (whole, fraction) = digits.split_at(digits.len() - DECIMALS);
                 format!("{}{whole}.{fraction}", if sum < 0 { "-" } else { "" })
             }
-            None => format!("{:.DECIMALS$}", Some(self.binary + other.binary).filter(|sum| sum.is_finite())?),
+            None => format!(
+                "{:.DECIMALS$}",
+                Some(self.binary + other.binary).filter(|sum| sum.is_finite())?
+            ),
         };
         let text = text.trim_end_matches('0').trim_end_matches('.');
         Some(if text == "-0" { "0" } else { text }.to_owned())
@@ -57,8 +62,15 @@ impl Float {
 fn fixed_point(text: &str) -> Option<i128> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let shift = exponent.parse::<isize>().ok()?.checked_add_unsigned(DECIMALS)?.checked_sub_unsigned(fraction.len())?;
-    format!("{whole}{fraction}").parse::<i128>().ok()?.checked_mul(10_i128.checked_pow(shift.try_into().ok()?)?)
+    let shift = exponent
+        .parse::<isize>()
+        .ok()?
+        .checked_add_unsigned(DECIMALS)?
+        .checked_sub_unsigned(fraction.len())?;
+    format!("{whole}{fraction}")
+        .parse::<i128>()
+        .ok()?
+        .checked_mul(10_i128.checked_pow(shift.try_into().ok()?)?)
 }
 
 #[cfg(test)]
@@ -67,10 +79,21 @@ mod tests {
 
     #[test]
     fn sums_are_decimal() {
-        for (a, b, sum) in
-            [("0.1", "0.2", "0.3"), ("5.0e3", "2.0e2", "5200"), ("-.5", ".25", "-0.25"), ("1", "-1", "0"), ("1", "1e-30", "1")]
-        {
-            assert_eq!(Float::parse(a.as_bytes()).unwrap().plus(Float::parse(b.as_bytes()).unwrap()).unwrap(), sum, "{a} + {b}");
+        for (a, b, sum) in [
+            ("0.1", "0.2", "0.3"),
+            ("5.0e3", "2.0e2", "5200"),
+            ("-.5", ".25", "-0.25"),
+            ("1", "-1", "0"),
+            ("1", "1e-30", "1"),
+        ] {
+            assert_eq!(
+                Float::parse(a.as_bytes())
+                    .unwrap()
+                    .plus(Float::parse(b.as_bytes()).unwrap())
+                    .unwrap(),
+                sum,
+                "{a} + {b}"
+            );
         }
     }
 }

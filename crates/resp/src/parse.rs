@@ -40,7 +40,13 @@ struct Incomplete {
 impl Parser {
     /// Parses the command that begins at `start`, appends its arguments, and gives its end; `None` where it is incomplete. An empty
     /// command has no arguments. An inline command is unquoted in place.
-    pub(crate) fn next(&mut self, input: &mut [u8], start: usize, bounds: Bounds, arguments: &mut Vec<Range<usize>>) -> Parsed<usize> {
+    pub(crate) fn next(
+        &mut self,
+        input: &mut [u8],
+        start: usize,
+        bounds: Bounds,
+        arguments: &mut Vec<Range<usize>>,
+    ) -> Parsed<usize> {
         let (command, before) = (input.get_mut(start..).unwrap_or_default(), arguments.len());
         let length = match command.first() {
             None => Ok(None),
@@ -51,11 +57,19 @@ impl Parser {
             arguments.truncate(before);
             return length;
         };
-        arguments.iter_mut().skip(before).for_each(|argument| *argument = start + argument.start..start + argument.end);
+        arguments
+            .iter_mut()
+            .skip(before)
+            .for_each(|argument| *argument = start + argument.start..start + argument.end);
         Ok(Some(start + length))
     }
 
-    fn array(&mut self, input: &[u8], bounds: Bounds, arguments: &mut Vec<Range<usize>>) -> Parsed<usize> {
+    fn array(
+        &mut self,
+        input: &[u8],
+        bounds: Bounds,
+        arguments: &mut Vec<Range<usize>>,
+    ) -> Parsed<usize> {
         if let Some(mut incomplete) = self.0.take() {
             let end = bulks(input, &mut incomplete.next, bounds, &mut incomplete.arguments)?;
             match end {
@@ -64,10 +78,15 @@ impl Parser {
             }
             return Ok(end);
         }
-        let Some((count, at)) = length(input, 1, "invalid multibulk length")? else { return Ok(None) };
+        let Some((count, at)) = length(input, 1, "invalid multibulk length")? else {
+            return Ok(None);
+        };
         let (mut next, before) = ((at, usize::try_from(count).unwrap_or(0)), arguments.len());
         if next.1 > bounds.arguments {
-            return Err(malformed(&format!("invalid multibulk length; a command has at most {} arguments here", bounds.arguments)));
+            return Err(malformed(&format!(
+                "invalid multibulk length; a command has at most {} arguments here",
+                bounds.arguments
+            )));
         }
         let end = bulks(input, &mut next, bounds, arguments)?;
         if end.is_none() {
@@ -79,7 +98,12 @@ impl Parser {
 
 /// Appends the arguments that are missing, as far as they have arrived. Gives the end of the last one.
 #[inline]
-fn bulks(input: &[u8], (at, missing): &mut (usize, usize), bounds: Bounds, arguments: &mut Vec<Range<usize>>) -> Parsed<usize> {
+fn bulks(
+    input: &[u8],
+    (at, missing): &mut (usize, usize),
+    bounds: Bounds,
+    arguments: &mut Vec<Range<usize>>,
+) -> Parsed<usize> {
     while *missing > 0 {
         let Some(argument) = bulk(input, *at, bounds)? else { return Ok(None) };
         (*at, *missing) = (argument.end + 2, *missing - 1);
@@ -98,14 +122,17 @@ fn length(input: &[u8], at: usize, fault: &str) -> Parsed<(i64, usize)> {
     let rest = input.get(at..).unwrap_or_default();
     match *rest {
         [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some(((ones - b'0').into(), at + 3))),
-        [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some((((tens - b'0') * 10 + (ones - b'0')).into(), at + 4))),
+        [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Ok(Some((((tens - b'0') * 10 + (ones - b'0')).into(), at + 4)))
+        }
         _ => long_length(rest, at, fault),
     }
 }
 
 #[inline(never)]
 fn long_length(rest: &[u8], at: usize, fault: &str) -> Parsed<(i64, usize)> {
-    let Some(digits) = rest.iter().take(LENGTH_LINE_BYTES_MAX).position(|byte| *byte == b'\r') else {
+    let Some(digits) = rest.iter().take(LENGTH_LINE_BYTES_MAX).position(|byte| *byte == b'\r')
+    else {
         return if rest.len() < LENGTH_LINE_BYTES_MAX { Ok(None) } else { Err(malformed(fault)) };
     };
     match (rest.get(..digits).and_then(integer), rest.get(digits + 1)) {
@@ -119,12 +146,20 @@ fn bulk(input: &[u8], at: usize, bounds: Bounds) -> Parsed<Range<usize>> {
     match input.get(at) {
         None => return Ok(None),
         Some(b'$') => {}
-        Some(other) => return Err(malformed(&format!("expected '$', got '{}'", char::from(*other)))),
+        Some(other) => {
+            return Err(malformed(&format!("expected '$', got '{}'", char::from(*other))));
+        }
     }
-    let Some((bytes, start)) = length(input, at + 1, "invalid bulk length")? else { return Ok(None) };
-    let end = start.saturating_add(usize::try_from(bytes).map_err(|_| malformed("invalid bulk length"))?);
+    let Some((bytes, start)) = length(input, at + 1, "invalid bulk length")? else {
+        return Ok(None);
+    };
+    let end =
+        start.saturating_add(usize::try_from(bytes).map_err(|_| malformed("invalid bulk length"))?);
     if end > bounds.bytes {
-        return Err(malformed(&format!("invalid bulk length; a command has at most {} bytes here", bounds.bytes)));
+        return Err(malformed(&format!(
+            "invalid bulk length; a command has at most {} bytes here",
+            bounds.bytes
+        )));
     }
     match input.get(end..end + 2) {
         None => Ok(None),
@@ -137,7 +172,11 @@ fn bulk(input: &[u8], at: usize, bounds: Bounds) -> Parsed<Range<usize>> {
 fn inline(input: &mut [u8], bounds: Bounds, arguments: &mut Vec<Range<usize>>) -> Parsed<usize> {
     let limit = LINE_BYTES_MAX.min(bounds.bytes);
     let Some(end) = memchr::memchr(b'\n', input.get(..limit).unwrap_or(input)) else {
-        return if input.len() < limit { Ok(None) } else { Err(malformed("too big inline request")) };
+        return if input.len() < limit {
+            Ok(None)
+        } else {
+            Err(malformed("too big inline request"))
+        };
     };
     let words = split(input.get(..end).unwrap_or_default().trim_ascii_end())?;
     // Words are never longer than their quoted form.
@@ -170,7 +209,8 @@ fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
 }
 
 fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
-    let hex = |digit: &u8| char::from(*digit).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
+    let hex =
+        |digit: &u8| char::from(*digit).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let (mut word, mut quote) = (Vec::new(), None);
     loop {
         let (byte, after) = match (quote, rest) {
@@ -184,7 +224,11 @@ fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
             (Some(opening), [closing, after @ ..]) if opening == *closing => {
                 return after.first().is_none_or(u8::is_ascii_whitespace).then_some((word, after));
             }
-            (Some(b'"'), [b'\\', b'x', high, low, after @ ..]) if hex(high).and(hex(low)).is_some() => (hex(high)? << 4 | hex(low)?, after),
+            (Some(b'"'), [b'\\', b'x', high, low, after @ ..])
+                if hex(high).and(hex(low)).is_some() =>
+            {
+                (hex(high)? << 4 | hex(low)?, after)
+            }
             (Some(b'"'), [b'\\', escaped, after @ ..]) => match escaped {
                 b'n' => (b'\n', after),
                 b'r' => (b'\r', after),
@@ -209,17 +253,25 @@ mod tests {
 
     /// The commands of an input that arrives in pieces, and its fault.
     fn parse(input: &[u8], piece: usize) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
-        let (mut parser, mut buffer, mut start, mut commands) = (Parser::default(), Vec::new(), 0, Vec::new());
+        let (mut parser, mut buffer, mut start, mut commands) =
+            (Parser::default(), Vec::new(), 0, Vec::new());
         for piece in input.chunks(piece) {
             buffer.extend_from_slice(piece);
             loop {
                 let mut arguments = Vec::new();
-                match parser.next(&mut buffer, start, Bounds { arguments: 5, bytes: 100 }, &mut arguments) {
+                match parser.next(
+                    &mut buffer,
+                    start,
+                    Bounds { arguments: 5, bytes: 100 },
+                    &mut arguments,
+                ) {
                     Ok(Some(end)) => start = end,
                     Ok(None) => break,
                     Err(error) => return (commands, Some(error)),
                 }
-                commands.push(arguments.into_iter().map(|argument| buffer[argument].to_vec()).collect());
+                commands.push(
+                    arguments.into_iter().map(|argument| buffer[argument].to_vec()).collect(),
+                );
             }
         }
         (commands, None)
@@ -229,7 +281,8 @@ mod tests {
 
     #[test]
     fn commands_are_the_same_wherever_they_are_cut() {
-        let expected: [&[&[u8]]; 5] = [&[b"GET", b"\r\n"], &[], &[b"set", b"a A\n", b"it's", b""], &[], &[b""]];
+        let expected: [&[&[u8]]; 5] =
+            [&[b"GET", b"\r\n"], &[], &[b"set", b"a A\n", b"it's", b""], &[], &[b""]];
         for piece in 1..=SAMPLE.len() {
             let (commands, fault) = parse(SAMPLE, piece);
             assert_eq!(fault, None, "pieces of {piece}");
@@ -244,10 +297,18 @@ mod tests {
         for _ in 0..20_000 {
             let mut input = SAMPLE.to_vec();
             for _ in 0..random.random_range(1..4) {
-                let (at, byte) = (random.random_range(0..input.len()), alphabet[random.random_range(0..alphabet.len())]);
+                let (at, byte) = (
+                    random.random_range(0..input.len()),
+                    alphabet[random.random_range(0..alphabet.len())],
+                );
                 if random.random() { input[at] = byte } else { input.insert(at, byte) }
             }
-            assert_eq!(parse(&input, random.random_range(1..8)), parse(&input, input.len()), "{}", input.escape_ascii());
+            assert_eq!(
+                parse(&input, random.random_range(1..8)),
+                parse(&input, input.len()),
+                "{}",
+                input.escape_ascii()
+            );
         }
     }
 }

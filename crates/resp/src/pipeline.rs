@@ -24,12 +24,20 @@ use crate::{
 };
 
 /// The first commands that go together, and how many keys they have at most.
-fn cut<'a, 'b>(requests: &'a [Request<'b>], belongs: impl Fn(Kind) -> bool) -> (&'a [Request<'b>], usize) {
+fn cut<'a, 'b>(
+    requests: &'a [Request<'b>],
+    belongs: impl Fn(Kind) -> bool,
+) -> (&'a [Request<'b>], usize) {
     let (mut count, mut keys) = (0, 0);
     for request in requests {
-        let more = request.valid_spec().filter(|spec| belongs(spec.kind)).map(|spec| spec.keys_max(request.words.len()));
+        let more = request
+            .valid_spec()
+            .filter(|spec| belongs(spec.kind))
+            .map(|spec| spec.keys_max(request.words.len()));
         match more {
-            Some(more) if count == 0 || keys + more <= RUN_KEYS_MAX => (count, keys) = (count + 1, keys + more),
+            Some(more) if count == 0 || keys + more <= RUN_KEYS_MAX => {
+                (count, keys) = (count + 1, keys + more)
+            }
             _ => break,
         }
     }
@@ -49,12 +57,17 @@ impl Connection<'_> {
     }
 
     /// Answers the first command, and those after it that go with it. Gives their number.
-    async fn answer_run(&mut self, first: &Request<'_>, requests: &[Request<'_>]) -> io::Result<usize> {
+    async fn answer_run(
+        &mut self,
+        first: &Request<'_>,
+        requests: &[Request<'_>],
+    ) -> io::Result<usize> {
         let (spec, caller) = match self.permit(first) {
             Ok(permitted) => permitted,
             Err(failure) => return self.refuse(first, failure).await,
         };
-        let is_queued = self.queue.is_some() && !matches!(spec.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset");
+        let is_queued = self.queue.is_some()
+            && !matches!(spec.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset");
         let (run, keys) = match spec.kind {
             _ if is_queued => cut(requests, |_| false),
             Kind::Get | Kind::Write => cut(requests, |kind| kind == spec.kind),
@@ -63,8 +76,15 @@ impl Connection<'_> {
         };
         let demand = match spec.kind {
             Kind::Plain | Kind::Session => Demand::Control,
-            _ if is_queued || spec.name == "info" || (spec.kind == Kind::Mode && !matches!(spec.name, "exec" | "watch")) => Demand::Control,
-            Kind::Write if keys > 1 => Demand::Entries { bytes: (keys * ITEM_OVERHEAD_BYTES) as u64 },
+            _ if is_queued
+                || spec.name == "info"
+                || (spec.kind == Kind::Mode && !matches!(spec.name, "exec" | "watch")) =>
+            {
+                Demand::Control
+            }
+            Kind::Write if keys > 1 => {
+                Demand::Entries { bytes: (keys * ITEM_OVERHEAD_BYTES) as u64 }
+            }
             _ => Demand::Entries { bytes: 0 },
         };
         let node = self.node;
@@ -73,8 +93,12 @@ impl Connection<'_> {
             Err(error) => return self.refuse(first, error.into()).await,
         };
         match (spec.kind, is_queued) {
-            (Kind::Get, false) if self.client.replies == Replies::On => self.get_all(&session, run).await?,
-            (Kind::Write, false) if let Some(answer) = Box::pin(self.put_all(&session, run)).await => {
+            (Kind::Get, false) if self.client.replies == Replies::On => {
+                self.get_all(&session, run).await?
+            }
+            (Kind::Write, false)
+                if let Some(answer) = Box::pin(self.put_all(&session, run)).await =>
+            {
                 drop(session);
                 for request in run {
                     self.answer(request, answer.clone()).await?;
@@ -99,7 +123,10 @@ impl Connection<'_> {
             "multi" | "discard" | "select" if self.has_token() => Arc::clone(Caller::anonymous()),
             _ => self.caller()?,
         };
-        if self.is_resp2_subscriber() && !spec.name.ends_with("subscribe") && !matches!(spec.name, "ping" | "quit" | "reset") {
+        if self.is_resp2_subscriber()
+            && !spec.name.ends_with("subscribe")
+            && !matches!(spec.name, "ping" | "quit" | "reset")
+        {
             let allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
             return Err(format!("ERR Can't execute '{}': {allowed}", spec.name).into());
         }
@@ -113,31 +140,52 @@ impl Connection<'_> {
     /// Answers a command that does not run. That aborts a transaction; a refused EXEC also ends it.
     async fn refuse(&mut self, request: &Request<'_>, mut failure: Failure) -> io::Result<usize> {
         self.abort();
-        if request.valid_spec().is_some_and(|spec| spec.name == "watch") && !matches!(failure, Failure::Text(_)) {
+        if request.valid_spec().is_some_and(|spec| spec.name == "watch")
+            && !matches!(failure, Failure::Text(_))
+        {
             self.watched().is_broken = true;
         }
         if request.spec.is_some_and(|spec| spec.name == "exec") {
             let _ = self.discard();
             if let Failure::Text(text) = &failure {
-                failure = format!("EXECABORT Transaction discarded because of: {}", text.trim_start_matches("ERR ")).into();
+                failure = format!(
+                    "EXECABORT Transaction discarded because of: {}",
+                    text.trim_start_matches("ERR ")
+                )
+                .into();
             }
         }
         self.answer(request, Err(failure)).await.map(|()| 1)
     }
 
-    async fn answer_others(&mut self, session: &Session<'_>, caller: &Arc<Caller>, run: &[Request<'_>], is_queued: bool) -> io::Result<()> {
-        let Some((first, call)) = run.first().and_then(|first| Some((first, first.call()?))) else { return Ok(()) };
+    async fn answer_others(
+        &mut self,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+        run: &[Request<'_>],
+        is_queued: bool,
+    ) -> io::Result<()> {
+        let Some((first, call)) = run.first().and_then(|first| Some((first, first.call()?))) else {
+            return Ok(());
+        };
         let one = |answer| Ok(Answers::new(vec![answer]));
         if !is_queued && matches!(call.spec.name, "ping" | "reset" | "quit") {
             self.deliver_committed().await?;
         }
         let answers = match (call.spec.kind, call.spec.name) {
             _ if is_queued => one(self.enqueue(call).inspect_err(|_| self.abort())),
-            (_, "unsubscribe") => Ok(Answers::new(self.unsubscribe(("unsubscribe", Topic::Channel), call.arguments).await?)),
-            (_, "punsubscribe") => Ok(Answers::new(self.unsubscribe(("punsubscribe", Topic::Pattern), call.arguments).await?)),
+            (_, "unsubscribe") => Ok(Answers::new(
+                self.unsubscribe(("unsubscribe", Topic::Channel), call.arguments).await?,
+            )),
+            (_, "punsubscribe") => Ok(Answers::new(
+                self.unsubscribe(("punsubscribe", Topic::Pattern), call.arguments).await?,
+            )),
             (Kind::Mode, _) => self.change_mode(session, caller, call).await,
             (Kind::Flush, _) => {
-                let answer = self.socket.while_connected(flush(session, caller, self.client.database, &call)).await;
+                let answer = self
+                    .socket
+                    .while_connected(flush(session, caller, self.client.database, &call))
+                    .await;
                 self.is_ending |= answer.is_none();
                 one(answer.unwrap_or(Err(ABANDONED)))
             }
@@ -149,12 +197,20 @@ impl Connection<'_> {
                 one(Ok(Reply::OK))
             }
             (_, "ping") if self.is_resp2_subscriber() && call.arguments.len() < 2 => {
-                one(Ok(Reply::Array(vec![Reply::bulk("pong"), Reply::Bulk(call.arguments.first().cloned().unwrap_or_default())])))
+                one(Ok(Reply::Array(vec![
+                    Reply::bulk("pong"),
+                    Reply::Bulk(call.arguments.first().cloned().unwrap_or_default()),
+                ])))
             }
-            (Kind::Plain | Kind::Session | Kind::Get | Kind::Read | Kind::Listing, _) => return self.read_all(session, caller, run).await,
-            (Kind::Write | Kind::Transfer | Kind::Script, _) => return self.transact_all(session, caller, run).await,
+            (Kind::Plain | Kind::Session | Kind::Get | Kind::Read | Kind::Listing, _) => {
+                return self.read_all(session, caller, run).await;
+            }
+            (Kind::Write | Kind::Transfer | Kind::Script, _) => {
+                return self.transact_all(session, caller, run).await;
+            }
         };
-        let Answers { all, meter: _meter } = answers.unwrap_or_else(|failure| Answers::new(vec![Err(failure)]));
+        let Answers { all, meter: _meter } =
+            answers.unwrap_or_else(|failure| Answers::new(vec![Err(failure)]));
         let _waiting = session.pause();
         let mut all = all.into_iter();
         if let Some(answer) = all.next() {
@@ -166,19 +222,30 @@ impl Connection<'_> {
         Ok(())
     }
 
-    async fn change_mode(&mut self, session: &Session<'_>, caller: &Arc<Caller>, call: Call) -> Result<Answers, Failure> {
+    async fn change_mode(
+        &mut self,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+        call: Call,
+    ) -> Result<Answers, Failure> {
         let Call { spec: Spec { name, .. }, arguments } = call;
         let topic = (*name, if name.starts_with('p') { Topic::Pattern } else { Topic::Channel });
         let answer = match *name {
             "exec" => return self.exec(session, caller).await,
-            "subscribe" | "psubscribe" => return self.subscribe(session, caller, topic, &arguments).map(Answers::new),
+            "subscribe" | "psubscribe" => {
+                return self.subscribe(session, caller, topic, &arguments).map(Answers::new);
+            }
             "multi" => self.multi(),
             "discard" => self.discard(),
             "watch" => self.watch(session, &arguments).await,
             "reset" => {
                 self.unsubscribe_all();
                 (self.queue, self.watched) = (None, None);
-                self.client = Arc::new(Client::new(self.client.id, self.client.peer, self.client.connected_at));
+                self.client = Arc::new(Client::new(
+                    self.client.id,
+                    self.client.peer,
+                    self.client.connected_at,
+                ));
                 self.register();
                 Ok(Reply::status("RESET"))
             }

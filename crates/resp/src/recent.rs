@@ -19,7 +19,14 @@ pub(crate) struct Recent<K, V> {
 
 impl<K: Hash + Eq + Clone, V: Clone> Recent<K, V> {
     pub(crate) fn new(entries_max: usize, bytes_max: usize) -> Self {
-        Self { values: HashMap::new(), order: BTreeMap::new(), uses: 0, bytes: 0, entries_max, bytes_max }
+        Self {
+            values: HashMap::new(),
+            order: BTreeMap::new(),
+            uses: 0,
+            bytes: 0,
+            entries_max,
+            bytes_max,
+        }
     }
 
     pub(crate) fn get(&mut self, key: &K) -> Option<V> {
@@ -32,7 +39,10 @@ impl<K: Hash + Eq + Clone, V: Clone> Recent<K, V> {
 
     pub(crate) fn insert(&mut self, key: K, value: V, bytes: usize) {
         self.uses += 1;
-        let replaced = self.values.insert(key.clone(), (value, self.uses)).and_then(|(_, last_use)| self.order.remove(&last_use));
+        let replaced = self
+            .values
+            .insert(key.clone(), (value, self.uses))
+            .and_then(|(_, last_use)| self.order.remove(&last_use));
         self.bytes = self.bytes + bytes - replaced.map_or(0, |(_, bytes)| bytes);
         self.order.insert(self.uses, (key, bytes));
         while (self.order.len() > self.entries_max || self.bytes > self.bytes_max)

@@ -67,10 +67,14 @@ impl Reply {
     pub(crate) fn weight(&self) -> usize {
         size_of::<Self>()
             + match self {
-                Self::Status(bytes) | Self::Error(bytes) | Self::Bulk(bytes) | Self::BigNumber(bytes) | Self::Verbatim(_, bytes) => {
-                    bytes.len()
+                Self::Status(bytes)
+                | Self::Error(bytes)
+                | Self::Bulk(bytes)
+                | Self::BigNumber(bytes)
+                | Self::Verbatim(_, bytes) => bytes.len(),
+                Self::Array(all) | Self::Set(all) | Self::Map(all) | Self::Push(all) => {
+                    all.iter().map(Self::weight).sum()
                 }
-                Self::Array(all) | Self::Set(all) | Self::Map(all) | Self::Push(all) => all.iter().map(Self::weight).sum(),
                 Self::Integer(_) | Self::Double(_) | Self::Null | Self::NullArray => 0,
             }
     }
@@ -81,9 +85,15 @@ impl Reply {
         let (kind, count, elements) = match self {
             Self::Status(text) => return write_line(out, b'+', &text),
             Self::Error(text) => return write_line(out, b'-', &text),
-            Self::Integer(number) => return write_line(out, b':', itoa::Buffer::new().format(number).as_bytes()),
-            Self::Double(number) if is_resp3 => return write_line(out, b',', number.to_string().to_lowercase().as_bytes()),
-            Self::Double(number) => return Self::bulk(number.to_string().to_lowercase()).write_head(out, version),
+            Self::Integer(number) => {
+                return write_line(out, b':', itoa::Buffer::new().format(number).as_bytes());
+            }
+            Self::Double(number) if is_resp3 => {
+                return write_line(out, b',', number.to_string().to_lowercase().as_bytes());
+            }
+            Self::Double(number) => {
+                return Self::bulk(number.to_string().to_lowercase()).write_head(out, version);
+            }
             Self::Null | Self::NullArray if is_resp3 => return write_line(out, b'_', b""),
             Self::Null => return write_line(out, b'$', b"-1"),
             Self::NullArray => return write_line(out, b'*', b"-1"),
@@ -101,7 +111,9 @@ impl Reply {
             Self::Set(all) if is_resp3 => (b'~', all.len(), all),
             Self::Map(all) if is_resp3 => (b'%', all.len() / 2, all),
             Self::Push(all) if is_resp3 => (b'>', all.len(), all),
-            Self::Array(all) | Self::Set(all) | Self::Map(all) | Self::Push(all) => (b'*', all.len(), all),
+            Self::Array(all) | Self::Set(all) | Self::Map(all) | Self::Push(all) => {
+                (b'*', all.len(), all)
+            }
         };
         write_length(out, kind, count);
         Body::Elements(elements)

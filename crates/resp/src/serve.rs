@@ -22,7 +22,10 @@ use crate::{
     commands::TABLE,
     connection::{Connection, Request},
     error::Failure,
-    limits::{ANONYMOUS_ARGUMENTS_MAX, ANONYMOUS_COMMAND_BYTES_MAX, ARGUMENTS_MAX, COMMAND_TIMEOUT, TURN_BYTES_MAX, TURN_COMMANDS_MAX},
+    limits::{
+        ANONYMOUS_ARGUMENTS_MAX, ANONYMOUS_COMMAND_BYTES_MAX, ARGUMENTS_MAX, COMMAND_TIMEOUT,
+        TURN_BYTES_MAX, TURN_COMMANDS_MAX,
+    },
     metrics::Metrics,
     node::Node,
     parse::{Bounds, Parser, ProtocolError},
@@ -32,7 +35,12 @@ use crate::{
 /// Serves until `shutdown` is cancelled, then drains within the limit. Returns how many connections were cut.
 //
 // Boxed: an `async fn` would be compiled again by each crate that awaits it.
-pub fn serve(listener: TcpListener, service: Service, options: ListenerOptions, shutdown: CancellationToken) -> BoxFuture<'static, usize> {
+pub fn serve(
+    listener: TcpListener,
+    service: Service,
+    options: ListenerOptions,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, usize> {
     let port = listener.local_addr().map_or(0, |address| address.port());
     let protocol = Resp { node: Arc::new(Node::new(service, port)), metrics: Metrics::new(&TABLE) };
     Box::pin(listen(listener, protocol, options, shutdown))
@@ -65,7 +73,13 @@ impl Resp {
 
 impl Protocol for Resp {
     // An idle connection is its task and this future. Apart they fit smaller blocks of the allocator, since a task is aligned.
-    fn serve(&self, stream: Stream, place: Place, serves: Serves, closing: &Closing) -> impl Future<Output = ()> + Send {
+    fn serve(
+        &self,
+        stream: Stream,
+        place: Place,
+        serves: Serves,
+        closing: &Closing,
+    ) -> impl Future<Output = ()> + Send {
         if serves == Serves::Probes {
             return Either::Left(Box::pin(async move {
                 let _place = place;
@@ -75,7 +89,10 @@ impl Protocol for Resp {
         let watch = Watch::new(&place);
         let mut connection = self.connection(stream, &watch);
         Either::Right(Box::pin(async move {
-            let End::Protocol(Ok(())) = closing.drive(&place, &watch, &mut pin!(connection.serve(&watch, closing)), |_| ()).await else {
+            let End::Protocol(Ok(())) = closing
+                .drive(&place, &watch, &mut pin!(connection.serve(&watch, closing)), |_| ())
+                .await
+            else {
                 return;
             };
             Box::pin(closing.refuse(&mut connection.socket.stream, b"")).await;
@@ -99,8 +116,15 @@ impl Protocol for Resp {
 
 impl Connection<'_> {
     /// `Ok` where the server ends the connection, and the client is still to read the last reply.
-    #[expect(clippy::manual_async_fn, reason = "an `async fn` would keep its arguments twice for as long as the connection is idle")]
-    fn serve(&mut self, watch: &Watch, closing: &Closing) -> impl Future<Output = io::Result<()>> + Send {
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "an `async fn` would keep its arguments twice for as long as the connection is idle"
+    )]
+    fn serve(
+        &mut self,
+        watch: &Watch,
+        closing: &Closing,
+    ) -> impl Future<Output = io::Result<()>> + Send {
         async move {
             let mut parser = Parser::default();
             while !self.is_ending && !closing.is_draining() {
@@ -117,26 +141,39 @@ impl Connection<'_> {
                 watch.begin();
                 // Boxed, so that an idle connection does not hold its memory.
                 let has_answered = Box::pin(self.turn(&mut parser)).await?;
-                self.incomplete_since =
-                    (!has_answered && !self.socket.input.is_empty()).then(|| self.incomplete_since.unwrap_or_else(Instant::now));
+                self.incomplete_since = (!has_answered && !self.socket.input.is_empty())
+                    .then(|| self.incomplete_since.unwrap_or_else(Instant::now));
             }
             Box::pin(self.socket.finish()).await
         }
     }
 
-    fn poll_receive(&mut self, cx: &mut std::task::Context<'_>, closing: &Closing) -> Poll<io::Result<()>> {
+    fn poll_receive(
+        &mut self,
+        cx: &mut std::task::Context<'_>,
+        closing: &Closing,
+    ) -> Poll<io::Result<()>> {
         self.socket.send_backlog(cx)?;
-        if closing.is_draining() { Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())) } else { self.socket.poll_receive(cx) }
+        if closing.is_draining() {
+            Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
+        } else {
+            self.socket.poll_receive(cx)
+        }
     }
 
     /// Waits for the rest of a command, or as a subscriber for a command or a message.
     async fn wait(&mut self, watch: &Watch, closing: &Closing) -> io::Result<()> {
         let incomplete_since = self.incomplete_since;
-        let subscriber =
-            self.subscriptions.as_ref().map(|subscriptions| (Arc::clone(&subscriptions.mailbox), Arc::clone(&subscriptions.caller)));
+        let subscriber = self.subscriptions.as_ref().map(|subscriptions| {
+            (Arc::clone(&subscriptions.mailbox), Arc::clone(&subscriptions.caller))
+        });
         let message = async {
             let Some((mailbox, caller)) = subscriber else { return pending().await };
-            caller.ended().run_until_cancelled_owned(mailbox.filled.notified()).await.ok_or(io::ErrorKind::PermissionDenied.into())
+            caller
+                .ended()
+                .run_until_cancelled_owned(mailbox.filled.notified())
+                .await
+                .ok_or(io::ErrorKind::PermissionDenied.into())
         };
         let timeout = async {
             let Some(since) = incomplete_since else { return pending().await };
@@ -150,7 +187,9 @@ impl Connection<'_> {
         };
         watch.seat.goes_on();
         match waited {
-            Err(error) if error.kind() == io::ErrorKind::OutOfMemory => self.end_with(Reason::MemoryFull.into()).await,
+            Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                self.end_with(Reason::MemoryFull.into()).await
+            }
             waited => waited,
         }
     }
@@ -166,7 +205,8 @@ impl Connection<'_> {
             (Bounds { arguments: ANONYMOUS_ARGUMENTS_MAX, bytes: ANONYMOUS_COMMAND_BYTES_MAX }, 1)
         };
         let estimate = (self.socket.input.len() / 32).min(commands_max) + 1;
-        let (mut words, mut ends, mut parsed) = (Vec::with_capacity(estimate * 3), Vec::with_capacity(estimate), 0);
+        let (mut words, mut ends, mut parsed) =
+            (Vec::with_capacity(estimate * 3), Vec::with_capacity(estimate), 0);
         let mut fault = None;
         while ends.len() < commands_max && parsed < TURN_BYTES_MAX {
             match parser.next(&mut self.socket.input, parsed, bounds, &mut words) {
@@ -179,20 +219,33 @@ impl Connection<'_> {
             ends.push(words.len());
         }
         // Splitting a buffer that is still growing would have it copied.
-        let bytes = if parsed > 0 { self.socket.input.split_to(parsed).freeze() } else { bytes::Bytes::new() };
+        let bytes = if parsed > 0 {
+            self.socket.input.split_to(parsed).freeze()
+        } else {
+            bytes::Bytes::new()
+        };
         let (mut requests, mut start) = (Vec::with_capacity(ends.len()), 0);
         for end in ends {
             let words = words.get(std::mem::replace(&mut start, end)..end).unwrap_or_default();
-            let Some(name) = words.first().and_then(|name| bytes.get(name.clone())) else { continue };
+            let Some(name) = words.first().and_then(|name| bytes.get(name.clone())) else {
+                continue;
+            };
             let (place, spec) = TABLE.find(name).unzip();
-            requests.push(Request { spec, place: place.unwrap_or(TABLE.specs.len()), bytes: &bytes, words });
+            requests.push(Request {
+                spec,
+                place: place.unwrap_or(TABLE.specs.len()),
+                bytes: &bytes,
+                words,
+            });
         }
         self.answer_all(&requests).await?;
         if self.subscriptions.is_some() {
             Box::pin(self.deliver()).await?;
         }
         match fault {
-            Some(ProtocolError::Malformed(text)) if !self.is_ending => Box::pin(self.end_with(text.into())).await?,
+            Some(ProtocolError::Malformed(text)) if !self.is_ending => {
+                Box::pin(self.end_with(text.into())).await?
+            }
             Some(_) => self.is_ending = true,
             None => {}
         }

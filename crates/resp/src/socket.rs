@@ -19,7 +19,10 @@ use tokio::{
 };
 
 use crate::{
-    limits::{DISCONNECT_GRACE, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT, SEND_TIMEOUT_WITHOUT_MEMORY, TURN_BYTES_MAX},
+    limits::{
+        DISCONNECT_GRACE, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT, SEND_TIMEOUT_WITHOUT_MEMORY,
+        TURN_BYTES_MAX,
+    },
     reply::{Body, Reply, Version},
 };
 
@@ -57,11 +60,27 @@ impl Socket {
     pub(crate) fn new(stream: Stream, seat: Arc<Seat>, budget: &Budget) -> Self {
         let (input, output, share) = (BytesMut::new(), Vec::new(), budget.nothing());
         let reply_budget = budget.clone();
-        Self { stream, seat, input, output, received: 0, share, read_ahead_bytes: 0, backlog: None, backlog_budget: None, reply_budget }
+        Self {
+            stream,
+            seat,
+            input,
+            output,
+            received: 0,
+            share,
+            read_ahead_bytes: 0,
+            backlog: None,
+            backlog_budget: None,
+            reply_budget,
+        }
     }
 
     /// Takes its memory from another budget from now on, and reads ahead so far.
-    pub(crate) fn trust(&mut self, budget: &Budget, reply_budget: &Budget, read_ahead_bytes: usize) {
+    pub(crate) fn trust(
+        &mut self,
+        budget: &Budget,
+        reply_budget: &Budget,
+        read_ahead_bytes: usize,
+    ) {
         if self.read_ahead_bytes != read_ahead_bytes {
             (self.share, self.read_ahead_bytes) = (budget.nothing(), read_ahead_bytes);
             (self.backlog_budget, self.reply_budget) = (Some(budget.clone()), reply_budget.clone());
@@ -95,7 +114,9 @@ impl Socket {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if self.received > RECEIVE_BYTES && !self.share.set((self.received + RECEIVE_BYTES) as u64 * COPIES) {
+        if self.received > RECEIVE_BYTES
+            && !self.share.set((self.received + RECEIVE_BYTES) as u64 * COPIES)
+        {
             return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
         }
         let mut space = [MaybeUninit::uninit(); RECEIVE_BYTES];
@@ -103,7 +124,11 @@ impl Socket {
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
         self.input.extend_from_slice(buffer.filled());
         self.received += buffer.filled().len();
-        Poll::Ready(if buffer.filled().is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(buffer.filled().len()) })
+        Poll::Ready(if buffer.filled().is_empty() {
+            Err(io::ErrorKind::UnexpectedEof.into())
+        } else {
+            Ok(buffer.filled().len())
+        })
     }
 
     /// Sends what is left of a turn, and frees its memory.
@@ -179,11 +204,14 @@ impl Socket {
 
     /// `buffer_bytes` is the size of the output buffer.
     async fn write(&mut self, mut bytes: &[u8], buffer_bytes: usize) -> io::Result<()> {
-        if let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(self.poll_write(cx, &mut bytes))).await {
+        if let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(self.poll_write(cx, &mut bytes))).await
+        {
             return done;
         }
         // While it waits, the connection keeps its output buffer and its parsed commands, which are a few times as large as their text.
-        let share = self.reply_budget.reserve((buffer_bytes + (4 * self.received).min(2 * TURN_BYTES_MAX)) as u64);
+        let share = self
+            .reply_budget
+            .reserve((buffer_bytes + (4 * self.received).min(2 * TURN_BYTES_MAX)) as u64);
         let patience = if share.is_some() { SEND_TIMEOUT } else { SEND_TIMEOUT_WITHOUT_MEMORY };
         let mut timeout = pin!(tokio::time::sleep(patience));
         let done = poll_fn(|cx| {
@@ -195,7 +223,9 @@ impl Socket {
                 if self.defer(bytes) {
                     return Poll::Ready(Ok(()));
                 }
-                if self.input.len() >= self.read_ahead_bytes || !matches!(self.poll_receive(cx), Poll::Ready(Ok(()))) {
+                if self.input.len() >= self.read_ahead_bytes
+                    || !matches!(self.poll_receive(cx), Poll::Ready(Ok(())))
+                {
                     break;
                 }
             }
@@ -218,8 +248,14 @@ impl Socket {
     /// Appends bytes to the backlog, where it has room for them.
     fn defer(&mut self, bytes: &[u8]) -> bool {
         let length = self.backlog_bytes() + bytes.len();
-        let Some(budget) = self.backlog_budget.as_ref().filter(|_| length.max(TURN_BYTES_MAX) <= self.input.len()) else { return false };
-        let backlog = self.backlog.get_or_insert_with(|| Box::new(Backlog { bytes: BytesMut::new(), share: budget.nothing() }));
+        let Some(budget) =
+            self.backlog_budget.as_ref().filter(|_| length.max(TURN_BYTES_MAX) <= self.input.len())
+        else {
+            return false;
+        };
+        let backlog = self.backlog.get_or_insert_with(|| {
+            Box::new(Backlog { bytes: BytesMut::new(), share: budget.nothing() })
+        });
         let has_room = backlog.share.set(backlog.share.bytes().max(length as u64 * COPIES));
         if has_room {
             backlog.bytes.extend_from_slice(bytes);
@@ -239,7 +275,11 @@ impl Socket {
     }
 }
 
-fn poll_write_all(stream: &mut Stream, cx: &mut Context<'_>, bytes: &mut impl Buf) -> Poll<io::Result<()>> {
+fn poll_write_all(
+    stream: &mut Stream,
+    cx: &mut Context<'_>,
+    bytes: &mut impl Buf,
+) -> Poll<io::Result<()>> {
     while bytes.has_remaining() {
         match ready!(Pin::new(&mut *stream).poll_write(cx, bytes.chunk()))? {
             0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),

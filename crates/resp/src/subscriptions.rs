@@ -34,7 +34,9 @@ impl Connection<'_> {
         names: &[Bytes],
     ) -> Result<Vec<Answer>, Failure> {
         if self.subscription_count() + names.len() > SUBSCRIPTIONS_MAX {
-            return Err(format!("ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions").into());
+            return Err(
+                format!("ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions").into()
+            );
         }
         session.check(Right::Read)?;
         for name in names {
@@ -43,13 +45,30 @@ impl Connection<'_> {
                 Topic::Pattern => drop(Glob::new(name)?),
             }
         }
-        let mailbox = self.mailbox().unwrap_or_else(|| Arc::new(Mailbox::new(self.node.reply_budget.clone())));
+        let mailbox = self
+            .mailbox()
+            .unwrap_or_else(|| Arc::new(Mailbox::new(self.node.reply_budget.clone())));
         let mut confirmations = Vec::with_capacity(names.len());
         for name in names {
-            let name = session.reserve(name.len() as u64 + SUBSCRIPTION_BYTES)?.hold(Bytes::copy_from_slice(name));
-            let subscription = self.node.channels.subscribe((session, caller), (topic, name.clone()), (self.client.id, &mailbox))?;
-            let empty = || Box::new(Subscriptions { caller: Arc::clone(caller), mailbox: Arc::clone(&mailbox), topics: HashMap::new() });
-            self.subscriptions.get_or_insert_with(empty).topics.insert((topic, name.clone()), subscription);
+            let name = session
+                .reserve(name.len() as u64 + SUBSCRIPTION_BYTES)?
+                .hold(Bytes::copy_from_slice(name));
+            let subscription = self.node.channels.subscribe(
+                (session, caller),
+                (topic, name.clone()),
+                (self.client.id, &mailbox),
+            )?;
+            let empty = || {
+                Box::new(Subscriptions {
+                    caller: Arc::clone(caller),
+                    mailbox: Arc::clone(&mailbox),
+                    topics: HashMap::new(),
+                })
+            };
+            self.subscriptions
+                .get_or_insert_with(empty)
+                .topics
+                .insert((topic, name.clone()), subscription);
             confirmations.push(confirmation(command, Some(name), self.subscription_count()));
         }
         Ok(confirmations)
@@ -57,16 +76,26 @@ impl Connection<'_> {
 
     /// Sends every message that `PUBLISH` has counted for these subscriptions, ends them, and returns the confirmations. Without names it
     /// ends all subscriptions of the kind.
-    pub(crate) async fn unsubscribe(&mut self, (command, topic): (&'static str, Topic), mut names: Vec<Bytes>) -> io::Result<Vec<Answer>> {
+    pub(crate) async fn unsubscribe(
+        &mut self,
+        (command, topic): (&'static str, Topic),
+        mut names: Vec<Bytes>,
+    ) -> io::Result<Vec<Answer>> {
         if names.is_empty() {
-            let topics = self.subscriptions.iter().flat_map(|subscriptions| subscriptions.topics.keys());
+            let topics =
+                self.subscriptions.iter().flat_map(|subscriptions| subscriptions.topics.keys());
             names.extend(topics.filter(|(kind, _)| *kind == topic).map(|(_, name)| name.clone()));
         }
         if names.is_empty() {
             return Ok(vec![confirmation(command, None, self.subscription_count())]);
         }
-        let subscription = |name: &Bytes| self.subscriptions.as_ref()?.topics.get(&(topic, name.clone()));
-        let publishers: Vec<_> = names.iter().filter_map(subscription).map(|subscription| subscription.publishers.clone()).collect();
+        let subscription =
+            |name: &Bytes| self.subscriptions.as_ref()?.topics.get(&(topic, name.clone()));
+        let publishers: Vec<_> = names
+            .iter()
+            .filter_map(subscription)
+            .map(|subscription| subscription.publishers.clone())
+            .collect();
         for publishers in &publishers {
             publishers.close();
         }
@@ -80,8 +109,10 @@ impl Connection<'_> {
         names.iter().for_each(|name| self.node.channels.unsubscribe(topic, name, self.client.id));
         self.deliver_queued().await?;
         let confirm = |name: Bytes| {
-            self.subscriptions
-                .take_if(|subscriptions| subscriptions.topics.remove(&(topic, name.clone())).is_some() && subscriptions.topics.is_empty());
+            self.subscriptions.take_if(|subscriptions| {
+                subscriptions.topics.remove(&(topic, name.clone())).is_some()
+                    && subscriptions.topics.is_empty()
+            });
             confirmation(command, Some(name), self.subscription_count())
         };
         Ok(names.into_iter().map(confirm).collect())
@@ -124,7 +155,10 @@ impl Connection<'_> {
     async fn deliver_up_to(&mut self, count: usize) -> io::Result<()> {
         let Some(mailbox) = self.mailbox() else { return Ok(()) };
         for _ in 0..count {
-            let Some(message) = mailbox.take().map_err(|_| io::ErrorKind::ConnectionAborted)? else { return Ok(()) };
+            let Some(message) = mailbox.take().map_err(|_| io::ErrorKind::ConnectionAborted)?
+            else {
+                return Ok(());
+            };
             self.socket.send(message, self.client.version).await?;
         }
         mailbox.filled.notify_one();

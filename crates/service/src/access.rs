@@ -39,7 +39,8 @@ impl Caller {
     /// A caller without rights, for requests that need no token: probes, documents, a protocol's handshake.
     #[must_use]
     pub fn anonymous() -> &'static Arc<Self> {
-        static ONE: LazyLock<Arc<Caller>> = LazyLock::new(|| Arc::new(Caller::new(OF_SERVER, Vec::new(), None)));
+        static ONE: LazyLock<Arc<Caller>> =
+            LazyLock::new(|| Arc::new(Caller::new(OF_SERVER, Vec::new(), None)));
         &ONE
     }
 
@@ -56,13 +57,19 @@ impl Caller {
 
     /// The bearer of a token, with these grants.
     pub(crate) fn of_token(record: &TokenRecord, grants: Vec<Grant>) -> Self {
-        Self { expires_at: record.expires_at(), ..Self::new(&record.name, grants, record.requests_per_second) }
+        Self {
+            expires_at: record.expires_at(),
+            ..Self::new(&record.name, grants, record.requests_per_second)
+        }
     }
 
     fn new(name: &str, grants: Vec<Grant>, requests_per_second: Option<NonZeroU32>) -> Self {
         Self {
             name: name.into(),
-            rights: grants.iter().flat_map(|grant| &grant.rights).fold(0, |all, right| all | *right as u8),
+            rights: grants
+                .iter()
+                .flat_map(|grant| &grant.rights)
+                .fold(0, |all, right| all | *right as u8),
             grants,
             expires_at: None,
             requests_per_second,
@@ -123,7 +130,11 @@ impl Caller {
     /// Counts commands for the rate limit. Returns how many of them it allows.
     pub(crate) fn take_turns(&self, commands: usize) -> Result<usize, Reason> {
         let Some(rate) = &self.rate else { return Ok(commands) };
-        if u32::try_from(commands).ok().and_then(NonZeroU32::new).is_some_and(|all| matches!(rate.check_n(all), Ok(Ok(())))) {
+        if u32::try_from(commands)
+            .ok()
+            .and_then(NonZeroU32::new)
+            .is_some_and(|all| matches!(rate.check_n(all), Ok(Ok(()))))
+        {
             return Ok(commands);
         }
         match (0..commands).take_while(|_| rate.check().is_ok()).count() {
@@ -138,7 +149,11 @@ impl Caller {
             // While the request was on its way.
             return Err(ServiceError::RightsEnded);
         }
-        if self.has(right) { Ok(()) } else { Err(ServiceError::Forbidden { right, keys: Box::default() }) }
+        if self.has(right) {
+            Ok(())
+        } else {
+            Err(ServiceError::Forbidden { right, keys: Box::default() })
+        }
     }
 
     /// Whether it may see what is stored under a key.
@@ -148,7 +163,9 @@ impl Caller {
     }
 
     pub(crate) fn may_read_text(&self, key: &str) -> bool {
-        !self.has_ended() && !messages::is_reserved(key) && self.covers(Right::Read, |prefix| key.starts_with(prefix))
+        !self.has_ended()
+            && !messages::is_reserved(key)
+            && self.covers(Right::Read, |prefix| key.starts_with(prefix))
     }
 
     /// The prefixes over which it has a right; the empty one where that covers all keys.
@@ -158,7 +175,12 @@ impl Caller {
     pub fn prefixes(&self, right: Right) -> Result<Vec<&str>, ServiceError> {
         self.check(right)?;
         let all = self.grants_with(right).any(|grant| grant.prefixes.is_empty()).then_some("");
-        Ok(self.grants_with(right).flat_map(|grant| &grant.prefixes).map(|prefix| &**prefix).chain(all).collect())
+        Ok(self
+            .grants_with(right)
+            .flat_map(|grant| &grant.prefixes)
+            .map(|prefix| &**prefix)
+            .chain(all)
+            .collect())
     }
 
     /// Checks a right over one key.
@@ -167,10 +189,15 @@ impl Caller {
     /// It does not have it.
     pub fn check_key(&self, right: Right, key: &Key) -> Result<(), ServiceError> {
         if messages::is_reserved(key.as_str()) {
-            let keys = format!("{:?}, because that name is reserved for published messages", key.as_str());
+            let keys =
+                format!("{:?}, because that name is reserved for published messages", key.as_str());
             return Err(ServiceError::Forbidden { right, keys: keys.into() });
         }
-        self.check_keys(right, || format!("{:?}", key.as_str()), |prefix| key.as_str().starts_with(prefix))
+        self.check_keys(
+            right,
+            || format!("{:?}", key.as_str()),
+            |prefix| key.as_str().starts_with(prefix),
+        )
     }
 
     /// Checks a right over all keys of a range.
@@ -182,17 +209,29 @@ impl Caller {
         self.check_keys(right, keys, |prefix| range.lies_within(prefix))
     }
 
-    fn check_keys(&self, right: Right, keys: impl FnOnce() -> String, holds: impl Fn(&str) -> bool) -> Result<(), ServiceError> {
+    fn check_keys(
+        &self,
+        right: Right,
+        keys: impl FnOnce() -> String,
+        holds: impl Fn(&str) -> bool,
+    ) -> Result<(), ServiceError> {
         self.check(right)?;
         if self.covers(right, holds) {
             return Ok(());
         }
-        let keys = format!("{}; the token may {} only keys that begin with {}", keys(), right.name(), self.listed_prefixes(right));
+        let keys = format!(
+            "{}; the token may {} only keys that begin with {}",
+            keys(),
+            right.name(),
+            self.listed_prefixes(right)
+        );
         Err(ServiceError::Forbidden { right, keys: keys.into() })
     }
 
     fn covers(&self, right: Right, holds: impl Fn(&str) -> bool) -> bool {
-        self.grants_with(right).any(|grant| grant.prefixes.is_empty() || grant.prefixes.iter().any(|prefix| holds(prefix)))
+        self.grants_with(right).any(|grant| {
+            grant.prefixes.is_empty() || grant.prefixes.iter().any(|prefix| holds(prefix))
+        })
     }
 
     fn grants_with(&self, right: Right) -> impl Iterator<Item = &Grant> {
@@ -202,7 +241,11 @@ impl Caller {
     /// The prefixes of a right, for a message.
     fn listed_prefixes(&self, right: Right) -> String {
         let mut prefixes = self.grants_with(right).flat_map(|grant| &grant.prefixes);
-        let mut listed: Vec<_> = prefixes.by_ref().take(LISTED_PREFIXES_MAX).map(|prefix| format!("{prefix:?}")).collect();
+        let mut listed: Vec<_> = prefixes
+            .by_ref()
+            .take(LISTED_PREFIXES_MAX)
+            .map(|prefix| format!("{prefix:?}"))
+            .collect();
         if let more @ 1.. = prefixes.count() {
             listed.push(format!("{more} more"));
         }
@@ -219,14 +262,24 @@ mod tests {
     }
 
     fn reading(prefixes: &[&str]) -> Grant {
-        Grant { rights: vec![Right::Read], prefixes: prefixes.iter().copied().map(Into::into).collect() }
+        Grant {
+            rights: vec![Right::Read],
+            prefixes: prefixes.iter().copied().map(Into::into).collect(),
+        }
     }
 
     #[test]
     fn a_right_holds_for_the_keys_under_its_prefixes() {
         let caller = Caller::new("a", vec![reading(&["todo:", "user:1/"])], None);
         let all = Caller::new("a", vec![reading(&[])], None);
-        for (text, allowed) in [("todo:", true), ("todo:1", true), ("user:1/a", true), ("user:1", false), ("tod", false), ("z", false)] {
+        for (text, allowed) in [
+            ("todo:", true),
+            ("todo:1", true),
+            ("user:1/a", true),
+            ("user:1", false),
+            ("tod", false),
+            ("z", false),
+        ] {
             assert_eq!(caller.check_key(Right::Read, &key(text)).is_ok(), allowed, "{text}");
             assert!(all.check_key(Right::Read, &key(text)).is_ok(), "{text}");
             assert!(all.check_key(Right::Write, &key(text)).is_err(), "{text}");
@@ -252,7 +305,11 @@ mod tests {
             ("todo:a", "todo;", "", false),
             ("", "todo:b", "", false),
         ] {
-            assert_eq!(caller.check_range(Right::Read, &range(start, end, prefix)).is_ok(), allowed, "{start}..{end} {prefix}");
+            assert_eq!(
+                caller.check_range(Right::Read, &range(start, end, prefix)).is_ok(),
+                allowed,
+                "{start}..{end} {prefix}"
+            );
         }
     }
 }

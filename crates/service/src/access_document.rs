@@ -33,11 +33,20 @@ pub struct TokenRecord {
 impl TokenRecord {
     pub(crate) fn new(token: NewToken, now: Timestamp, hash: String) -> Self {
         let NewToken { name, grants, ttl_seconds, requests_per_second } = token;
-        let micros = |seconds: u64| i64::try_from(seconds.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
+        let micros =
+            |seconds: u64| i64::try_from(seconds.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
         let expires_at = ttl_seconds.map(|seconds| now.as_micros().saturating_add(micros(seconds)));
         let mut grants = grants.into_iter();
         let (first_grant, further_grants) = (grants.next().unwrap_or_default(), grants.collect());
-        Self { name, first_grant, further_grants, created_at: now.as_micros(), expires_at, requests_per_second, hash }
+        Self {
+            name,
+            first_grant,
+            further_grants,
+            created_at: now.as_micros(),
+            expires_at,
+            requests_per_second,
+            hash,
+        }
     }
 
     /// What its bearer may do: one grant or more.
@@ -124,25 +133,42 @@ mod tests {
     fn the_first_grant_is_stored_where_earlier_versions_read_it() {
         let earlier = r#"{"name":"a","rights":["read"],"prefixes":["team/"],"created_at":0,"expires_at":null,"requests_per_second":null,"hash":"00"}"#;
         let mut record: TokenRecord = serde_json::from_str(earlier).expect("a record");
-        assert_eq!(record.grants(), [Grant { rights: vec![Right::Read], prefixes: vec!["team/".into()] }]);
+        assert_eq!(
+            record.grants(),
+            [Grant { rights: vec![Right::Read], prefixes: vec!["team/".into()] }]
+        );
         assert_eq!(serde_json::to_string(&record).expect("JSON"), earlier);
         record.further_grants.push(Grant::unscoped(&[Right::Write]));
         let stored = serde_json::to_string(&record).expect("JSON");
-        assert_eq!(stored.replace(r#""further_grants":[{"rights":["write"],"prefixes":[]}],"#, ""), earlier);
+        assert_eq!(
+            stored.replace(r#""further_grants":[{"rights":["write"],"prefixes":[]}],"#, ""),
+            earlier
+        );
     }
 
     #[test]
     fn what_a_later_version_wrote_is_no_document() {
-        let new =
-            NewToken { name: "a".into(), grants: vec![Grant::unscoped(&[Right::Read])], ttl_seconds: Some(1), requests_per_second: None };
+        let new = NewToken {
+            name: "a".into(),
+            grants: vec![Grant::unscoped(&[Right::Read])],
+            ttl_seconds: Some(1),
+            requests_per_second: None,
+        };
         let token = TokenRecord::new(new, Timestamp::from_micros(5), "00".into());
-        assert!(token.is_valid_at(Timestamp::from_micros(1_000_004)) && !token.is_valid_at(Timestamp::from_micros(1_000_005)));
+        assert!(
+            token.is_valid_at(Timestamp::from_micros(1_000_004))
+                && !token.is_valid_at(Timestamp::from_micros(1_000_005))
+        );
         let document = AccessDocument { format: FORMAT, tokens: vec![token.clone()] };
         assert_eq!(AccessDocument::parse(&document.to_bytes()), Ok(document));
-        let (later, twice) = (AccessDocument { format: FORMAT + 1, tokens: vec![] }, vec![token.clone(), token]);
+        let (later, twice) =
+            (AccessDocument { format: FORMAT + 1, tokens: vec![] }, vec![token.clone(), token]);
         for wrong in [later, AccessDocument { format: FORMAT, tokens: twice }] {
             assert!(AccessDocument::parse(&wrong.to_bytes()).is_err());
         }
-        assert!(AccessDocument::parse(br#"{"format":1,"tokens":[{"name":"a","rights":["fly"]}]}"#).is_err());
+        assert!(
+            AccessDocument::parse(br#"{"format":1,"tokens":[{"name":"a","rights":["fly"]}]}"#)
+                .is_err()
+        );
     }
 }

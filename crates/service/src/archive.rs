@@ -12,8 +12,7 @@ impl Session<'_> {
     pub fn request_archive_snapshot(&self) -> Result<(), ServiceError> {
         self.caller.check(Right::Admin)?;
         if !self.archive.as_ref().is_some_and(|archive| archive.request_snapshot()) {
-            let reason =
-                "this node does not write an archive. Start the server with --archive, and in a cluster send the request to the leader";
+            let reason = "this node does not write an archive. Start the server with --archive, and in a cluster send the request to the leader";
             return Err(StoreError::NotSupported(reason).into());
         }
         tracing::info!(by = self.caller.name(), "an archive snapshot was requested");

@@ -14,7 +14,10 @@ use kvstore_types::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{Right, Service, ServiceError, Session, Transfer, backup_turns::Turn, limits::CHECKPOINT_WAIT_MS_MAX};
+use crate::{
+    Right, Service, ServiceError, Session, Transfer, backup_turns::Turn,
+    limits::CHECKPOINT_WAIT_MS_MAX,
+};
 
 /// A backup that can be read. The copy, and the turn, are given back when it is dropped.
 #[derive(Debug)]
@@ -67,20 +70,27 @@ impl Session<'_> {
 
 impl Service {
     /// A backup that breaks off once `ended` is cancelled.
-    pub(crate) async fn begin_backup(&self, ended: &CancellationToken) -> Result<BackupAnswer, ServiceError> {
+    pub(crate) async fn begin_backup(
+        &self,
+        ended: &CancellationToken,
+    ) -> Result<BackupAnswer, ServiceError> {
         let turn = self.backups.take(Instant::now(), ended).ok_or(ServiceError::BackupUnderWay)?;
         // One piece more is being filled.
         let pieces = self.reserve((BACKUP_PIECE_BYTES * (BACKUP_PIECES_MAX + 1)) as u64)?;
         // A task of its own: where the caller goes away or has waited enough, the copy is made all the same, and the turn is its until then.
         let store = Arc::clone(&self.store);
         let making = tokio::spawn(async move { (store.checkpoint().await, turn, pieces) });
-        let made = tokio::time::timeout(Duration::from_millis(CHECKPOINT_WAIT_MS_MAX), making).await;
-        let made = made.map_err(|_| StoreError::Checkpoint("it took too long; the disk may be busy".into()))?;
-        let (checkpoint, turn, pieces) = made.map_err(|error| StoreError::Checkpoint(error.to_string()))?;
+        let made =
+            tokio::time::timeout(Duration::from_millis(CHECKPOINT_WAIT_MS_MAX), making).await;
+        let made = made
+            .map_err(|_| StoreError::Checkpoint("it took too long; the disk may be busy".into()))?;
+        let (checkpoint, turn, pieces) =
+            made.map_err(|error| StoreError::Checkpoint(error.to_string()))?;
         let checkpoint = checkpoint?;
         let Position { revision, stamp } = checkpoint.position();
         let files = checkpoint.files().to_vec();
-        let manifest = Manifest::new(env!("CARGO_PKG_VERSION"), checkpoint.identity(), revision, stamp, files);
+        let manifest =
+            Manifest::new(env!("CARGO_PKG_VERSION"), checkpoint.identity(), revision, stamp, files);
         Ok(BackupAnswer { manifest, checkpoint, pieces: Arc::new(pieces), turn })
     }
 }

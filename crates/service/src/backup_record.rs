@@ -64,7 +64,9 @@ impl BackupRecord {
         let known = self.lock();
         let Known { clock, last, has_failed, .. } = known.as_ref()?;
         let now = clock.wall().as_micros();
-        let age = last.map(|last| Duration::from_micros(u64::try_from(now.saturating_sub(last.as_micros())).unwrap_or(0)));
+        let age = last.map(|last| {
+            Duration::from_micros(u64::try_from(now.saturating_sub(last.as_micros())).unwrap_or(0))
+        });
         Some(BackupHealth { last: *last, age, has_failed: *has_failed })
     }
 

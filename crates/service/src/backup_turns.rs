@@ -50,8 +50,11 @@ impl Turns {
     pub(crate) fn take(self: &Arc<Self>, now: Instant, ended: &CancellationToken) -> Option<Turn> {
         let mut taken = lock(&self.0);
         if taken.len() >= BACKUPS_MAX {
-            let stalled = taken.iter().enumerate().map(|(at, transfer)| (transfer.stalled_for(now), at));
-            let (_, at) = stalled.max().filter(|(time, _)| *time >= Duration::from_millis(BACKUP_STALL_MS))?;
+            let stalled =
+                taken.iter().enumerate().map(|(at, transfer)| (transfer.stalled_for(now), at));
+            let (_, at) = stalled
+                .max()
+                .filter(|(time, _)| *time >= Duration::from_millis(BACKUP_STALL_MS))?;
             taken.swap_remove(at).revoked.cancel();
         }
         let transfer = Arc::new(Transfer { revoked: ended.child_token(), ..Transfer::default() });
@@ -87,7 +90,10 @@ mod tests {
         let (start, ended) = (Instant::now(), CancellationToken::new());
         let held: Vec<_> = (0..BACKUPS_MAX).map(|_| turns.take(start, &ended).unwrap()).collect();
         let later = start + Duration::from_secs(3_600);
-        assert!(turns.take(later, &ended).is_none(), "a copy that takes long to make is not the client's fault");
+        assert!(
+            turns.take(later, &ended).is_none(),
+            "a copy that takes long to make is not the client's fault"
+        );
         held[0].transfer.given();
         held[0].transfer.wanted();
         held[1].transfer.given();
@@ -96,7 +102,11 @@ mod tests {
         assert!(held[1].transfer.revoked().is_cancelled());
         assert!([0, 2, 3].iter().all(|at| !held[*at].transfer.revoked().is_cancelled()));
         drop(held);
-        assert_eq!(lock(&turns.0).len(), 1, "the next one keeps its turn when the one that lost it ends");
+        assert_eq!(
+            lock(&turns.0).len(),
+            1,
+            "the next one keeps its turn when the one that lost it ends"
+        );
         ended.cancel();
         assert!(next.transfer.revoked().is_cancelled());
         drop(next);

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use kvstore_types::{
-    Applied, Entry, FailedCondition, Item, ItemOutcome, Key, Kind, Mutation, Revision, Unfit, UnfitItem, Value, WriteBatch,
+    Applied, Entry, FailedCondition, Item, ItemOutcome, Key, Kind, Mutation, Revision, Unfit,
+    UnfitItem, Value, WriteBatch,
 };
 
 use crate::{Right, ServiceError, Session, service::Written};
@@ -60,21 +61,29 @@ impl Session<'_> {
     pub(crate) fn check_item(&self, index: usize, item: &Item) -> Result<(), ServiceError> {
         self.caller.check_key(Right::Write, &item.key)?;
         match &item.mutation {
-            Mutation::Patch(patch) if patch.edit.increment().is_some() => self.caller.check_key(Right::Read, &item.key),
-            Mutation::Put { value, .. } | Mutation::Update { value } => self.check_value(value.len(), Some(index)),
+            Mutation::Patch(patch) if patch.edit.increment().is_some() => {
+                self.caller.check_key(Right::Read, &item.key)
+            }
+            Mutation::Put { value, .. } | Mutation::Update { value } => {
+                self.check_value(value.len(), Some(index))
+            }
             _ => Ok(()),
         }
     }
 
     /// Writes a batch whose items have been checked.
-    pub(crate) async fn write_checked(&self, batch: WriteBatch) -> Result<BatchAnswer, ServiceError> {
+    pub(crate) async fn write_checked(
+        &self,
+        batch: WriteBatch,
+    ) -> Result<BatchAnswer, ServiceError> {
         let batch = Arc::new(batch);
         Ok(match self.write(&batch).await? {
             Written::Applied(Applied { revision, items, values, replayed, .. }) => {
                 let mut patched = values.into_iter().peekable();
                 let outcomes = batch.items().iter().zip(&items).enumerate();
                 let items = outcomes.map(|(index, (item, outcome))| {
-                    let value = patched.next_if(|(patched, _)| *patched == index).map(|(_, value)| value);
+                    let value =
+                        patched.next_if(|(patched, _)| *patched == index).map(|(_, value)| value);
                     match done(item, outcome, value) {
                         BatchItem::Stored(entry) => BatchItem::Stored(self.shown(entry)),
                         other => other,
@@ -106,7 +115,9 @@ fn done(item: &Item, outcome: &ItemOutcome, patched: Option<Value>) -> BatchItem
         (Mutation::Put { value, .. } | Mutation::Update { value }, Some(header)) => {
             BatchItem::Stored(Entry::new(key, header, value.clone()))
         }
-        (Mutation::Patch(_), Some(header)) => BatchItem::Stored(Entry::with_optional_value(key, header, patched)),
+        (Mutation::Patch(_), Some(header)) => {
+            BatchItem::Stored(Entry::with_optional_value(key, header, patched))
+        }
         (Mutation::Check, _) => BatchItem::Checked(key),
         _ => BatchItem::Deleted { key, was_there: outcome.kind == Kind::Deleted },
     }

@@ -19,11 +19,21 @@ impl CallerCache {
     ///
     /// # Errors
     /// There is none, or the tokens can't be read now.
-    pub fn caller(&mut self, service: &Service, token: Option<&[u8]>) -> Result<&Arc<Caller>, Unauthenticated> {
+    pub fn caller(
+        &mut self,
+        service: &Service,
+        token: Option<&[u8]>,
+    ) -> Result<&Arc<Caller>, Unauthenticated> {
         let generation = service.known_tokens().generation();
         let cached = match self.0.take() {
-            Some(cached) if cached.generation == generation && cached.token.as_deref() == token => cached,
-            _ => CachedCaller { generation, caller: service.known_tokens().caller(token)?, token: token.map(Into::into) },
+            Some(cached) if cached.generation == generation && cached.token.as_deref() == token => {
+                cached
+            }
+            _ => CachedCaller {
+                generation,
+                caller: service.known_tokens().caller(token)?,
+                token: token.map(Into::into),
+            },
         };
         Ok(&self.0.insert(cached).caller)
     }

@@ -16,11 +16,16 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{Held, Reason, Reservation, Store, StoreError};
-use kvstore_types::{ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, KeyRange, KnownKeys, Projection, RangeQuery};
+use kvstore_types::{
+    ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, KeyRange, KnownKeys, Projection,
+    RangeQuery,
+};
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Caller, Demand, Right, Service, ServiceError, Session, messages, read_range::read_page};
+use crate::{
+    Caller, Demand, Right, Service, ServiceError, Session, messages, read_range::read_page,
+};
 
 /// Between two looks whether there is memory for changes.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -62,7 +67,14 @@ impl ChangesPage {
     /// A page that tells a place alone.
     #[must_use]
     pub const fn nothing(next: ChangesCursor) -> Self {
-        Self { events: Vec::new(), next, is_current: false, is_reset: false, has_news: false, reservations: Vec::new() }
+        Self {
+            events: Vec::new(),
+            next,
+            is_current: false,
+            is_reset: false,
+            has_news: false,
+            reservations: Vec::new(),
+        }
     }
 }
 
@@ -97,8 +109,19 @@ impl Session<'_> {
         let feed = self.store.changes_end()?;
         let known = if query.from_beginning { KnownKeys::None } else { KnownKeys::All };
         let place = query.after.clone().unwrap_or(ChangesCursor { feed, known });
-        let (store, stopping, ended) = (Arc::clone(&self.store), self.stopping.clone(), self.caller.ended());
-        Ok(Listener { store, place, range, query, is_current: false, is_internal: false, stopping, ended, _waiting: waiting })
+        let (store, stopping, ended) =
+            (Arc::clone(&self.store), self.stopping.clone(), self.caller.ended());
+        Ok(Listener {
+            store,
+            place,
+            range,
+            query,
+            is_current: false,
+            is_internal: false,
+            stopping,
+            ended,
+            _waiting: waiting,
+        })
     }
 
     /// Starts one watcher for the messages of all channels. Pass its events to [`Channel::messages`](crate::Channel::messages). It checks
@@ -108,8 +131,17 @@ impl Session<'_> {
     /// The store keeps no changes.
     pub fn listen_for_messages(&self) -> Result<Listener, ServiceError> {
         let prefix = messages::PREFIX.into();
-        let query = ChangesQuery { after: None, from_beginning: false, prefix, limit: 1_000, projection: Projection::Full };
-        Ok(Listener { is_internal: true, ..self.enter(Caller::unrestricted(), Demand::Control)?.listen(query, false)? })
+        let query = ChangesQuery {
+            after: None,
+            from_beginning: false,
+            prefix,
+            limit: 1_000,
+            projection: Projection::Full,
+        };
+        Ok(Listener {
+            is_internal: true,
+            ..self.enter(Caller::unrestricted(), Demand::Control)?.listen(query, false)?
+        })
     }
 }
 
@@ -156,36 +188,50 @@ impl Listener {
         };
         let mut page = match page {
             Err(ServiceError::Store(StoreError::Purged)) if self.query.from_beginning => {
-                let begin = ChangesCursor { feed: self.store.changes_end()?, known: KnownKeys::None };
+                let begin =
+                    ChangesCursor { feed: self.store.changes_end()?, known: KnownKeys::None };
                 ChangesPage { is_reset: true, ..self.page_after(&begin, deadline).await? }
             }
             page => page?,
         };
-        page.has_news = !page.events.is_empty() || page.is_reset || (page.is_current && !self.is_current);
+        page.has_news =
+            !page.events.is_empty() || page.is_reset || (page.is_current && !self.is_current);
         self.is_current |= page.is_current;
         self.place = page.next.clone();
         Ok(Some(page))
     }
 
-    async fn page_after(&self, place: &ChangesCursor, deadline: Instant) -> Result<ChangesPage, ServiceError> {
+    async fn page_after(
+        &self,
+        place: &ChangesCursor,
+        deadline: Instant,
+    ) -> Result<ChangesPage, ServiceError> {
         let mut page = ChangesPage::nothing(place.clone());
         let is_listing = place.known != KnownKeys::All;
         if is_listing {
-            let after = if let KnownKeys::UpTo(key) = &place.known { Some(key.clone()) } else { None };
+            let after =
+                if let KnownKeys::UpTo(key) = &place.known { Some(key.clone()) } else { None };
             let (limit, projection) = (self.query.limit, self.query.projection);
-            let scan = RangeQuery { after, limit, projection, ..RangeQuery::of(self.range.clone()) };
-            let Held { value: entries, share } = read_page(&*self.store, &scan, Consistency::Linearizable).await?;
+            let scan =
+                RangeQuery { after, limit, projection, ..RangeQuery::of(self.range.clone()) };
+            let Held { value: entries, share } =
+                read_page(&*self.store, &scan, Consistency::Linearizable).await?;
             page.events.extend(entries.entries.into_iter().map(ChangeEvent::Put));
             page.next.known = entries.next.map_or(KnownKeys::All, KnownKeys::UpTo);
             page.reservations.push(share);
         }
         let end = self.store.changes_end()?;
-        let Held { value: changes, share } = match self.changes_after(place, if is_listing { Instant::now() } else { deadline }).await {
+        let Held { value: changes, share } = match self
+            .changes_after(place, if is_listing { Instant::now() } else { deadline })
+            .await
+        {
             // The entries are an answer without them.
             Err(error) if is_listing && error.is_retryable() => return Ok(page),
             changes => changes?,
         };
-        page.events.extend(changes.events.into_iter().filter(|event| page.next.known.contain(event.key())));
+        page.events.extend(
+            changes.events.into_iter().filter(|event| page.next.known.contain(event.key())),
+        );
         page.next.feed = changes.next;
         page.reservations.push(share);
         let knows_all = page.next.known == KnownKeys::All && changes.next.record >= end.record;
@@ -193,13 +239,27 @@ impl Listener {
         Ok(page)
     }
 
-    async fn changes_after(&self, place: &ChangesCursor, deadline: Instant) -> Result<Held<FeedPage>, ServiceError> {
+    async fn changes_after(
+        &self,
+        place: &ChangesCursor,
+        deadline: Instant,
+    ) -> Result<Held<FeedPage>, ServiceError> {
         let ChangesQuery { prefix, limit, projection, .. } = &self.query;
-        let mut query = FeedQuery { after: place.feed, prefix: prefix.clone(), limit: *limit, projection: *projection };
+        let mut query = FeedQuery {
+            after: place.feed,
+            prefix: prefix.clone(),
+            limit: *limit,
+            projection: *projection,
+        };
         let skip_deadline = deadline.max(Instant::now() + SKIP_TIME_MAX);
         loop {
             let wait = deadline.saturating_duration_since(Instant::now());
-            let mut page = match self.store.read_changes(query.clone(), wait).await.map_err(ServiceError::from) {
+            let mut page = match self
+                .store
+                .read_changes(query.clone(), wait)
+                .await
+                .map_err(ServiceError::from)
+            {
                 Err(error) if error.is_retryable() && !wait.is_zero() => {
                     tokio::time::sleep(RETRY_PAUSE.min(wait)).await;
                     continue;
@@ -212,7 +272,9 @@ impl Listener {
                 return Ok(page);
             }
             let visible = events.into_iter().filter(|event| !event.key().is_of_access_document());
-            page.value.events.extend(visible.filter_map(|event| messages::for_watcher(event, prefix)));
+            page.value
+                .events
+                .extend(visible.filter_map(|event| messages::for_watcher(event, prefix)));
             // Hidden changes must neither end a long poll nor make the client think that it has caught up.
             if !page.value.events.is_empty() || Instant::now() >= skip_deadline {
                 return Ok(page);

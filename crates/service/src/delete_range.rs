@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use kvstore_storage::Held;
-use kvstore_types::{Consistency, Item, Key, KeyRange, Kind, Mutation, Projection, RangeQuery, WriteBatch};
+use kvstore_types::{
+    Consistency, Item, Key, KeyRange, Kind, Mutation, Projection, RangeQuery, WriteBatch,
+};
 
 use crate::{Right, ServiceError, Session, read_range::read_page, service::Written};
 
@@ -20,15 +22,25 @@ impl Session<'_> {
     ///
     /// # Errors
     /// The store failed.
-    pub async fn delete_range(&self, range: KeyRange, after: Option<Key>) -> Result<DeletedRange, ServiceError> {
+    pub async fn delete_range(
+        &self,
+        range: KeyRange,
+        after: Option<Key>,
+    ) -> Result<DeletedRange, ServiceError> {
         self.caller.check_range(Right::Write, &range)?;
         let query = RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
-        let Held { value: page, share: _share } = read_page(&*self.store, &query, Consistency::Linearizable).await?;
-        let items: Vec<_> =
-            page.entries.into_iter().map(|entry| Item { key: entry.key, mutation: Mutation::Delete, condition: None }).collect();
+        let Held { value: page, share: _share } =
+            read_page(&*self.store, &query, Consistency::Linearizable).await?;
+        let items: Vec<_> = page
+            .entries
+            .into_iter()
+            .map(|entry| Item { key: entry.key, mutation: Mutation::Delete, condition: None })
+            .collect();
         let deleted = match WriteBatch::new(items, None) {
             Ok(batch) => match self.write(&Arc::new(batch)).await? {
-                Written::Applied(applied) => applied.items.iter().filter(|item| item.kind == Kind::Deleted).count(),
+                Written::Applied(applied) => {
+                    applied.items.iter().filter(|item| item.kind == Kind::Deleted).count()
+                }
                 Written::Unchanged | Written::ConditionFailed(_) | Written::Unfit(_) => 0,
             },
             // The page was empty.

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use kvstore_types::{Applied, Condition, Header, IdempotencyKey, Item, Key, Kind, Mutation, WriteBatch};
+use kvstore_types::{
+    Applied, Condition, Header, IdempotencyKey, Item, Key, Kind, Mutation, WriteBatch,
+};
 
 use crate::{Right, ServiceError, Session, service::Written};
 
@@ -39,16 +41,21 @@ impl Session<'_> {
     /// The idempotency key does not fit, or the store failed.
     pub async fn delete_value(&self, delete: DeleteValue) -> Result<DeleteAnswer, ServiceError> {
         self.caller.check_key(Right::Write, &delete.key)?;
-        let item = Item { key: delete.key, mutation: Mutation::Delete, condition: delete.condition };
+        let item =
+            Item { key: delete.key, mutation: Mutation::Delete, condition: delete.condition };
         let batch = Arc::new(WriteBatch::one(item, delete.idempotency_key));
         Ok(match self.write(&batch).await? {
-            Written::Applied(Applied { items, replayed, .. }) if items.iter().any(|item| item.kind == Kind::Deleted) => {
+            Written::Applied(Applied { items, replayed, .. })
+                if items.iter().any(|item| item.kind == Kind::Deleted) =>
+            {
                 DeleteAnswer::Deleted { replayed }
             }
             Written::Applied(Applied { replayed, .. }) => DeleteAnswer::Absent { replayed },
             Written::Unchanged => DeleteAnswer::Absent { replayed: false },
             Written::Unfit(_) => return Err(ServiceError::broken_outcome()),
-            Written::ConditionFailed(failed) => DeleteAnswer::ConditionFailed(failed.first().and_then(|failed| failed.current)),
+            Written::ConditionFailed(failed) => {
+                DeleteAnswer::ConditionFailed(failed.first().and_then(|failed| failed.current))
+            }
         })
     }
 }

@@ -19,7 +19,9 @@ pub enum ServiceError {
     #[error("the read names {keys} keys; the limit is {}", kvstore_types::limits::READ_KEYS_MAX)]
     TooManyKeys { keys: usize },
     /// The idempotency key was used before with another payload.
-    #[error("this idempotency key was used before with another payload; send a new key with a new request")]
+    #[error(
+        "this idempotency key was used before with another payload; send a new key with a new request"
+    )]
     IdempotencyMismatch,
     /// The caller's rights have ended since the request began.
     #[error("the token was revoked, or has expired")]
@@ -48,7 +50,9 @@ pub enum ServiceError {
 impl From<StoreError> for ServiceError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Refused(refusal) | StoreError::Unknown(refusal) => Self::Refused(PendingRefusal(refusal)),
+            StoreError::Refused(refusal) | StoreError::Unknown(refusal) => {
+                Self::Refused(PendingRefusal(refusal))
+            }
             error => Self::Store(error),
         }
     }
@@ -87,6 +91,8 @@ impl ServiceError {
 
     /// A store answered a write with an outcome that the write can't have.
     pub(crate) fn broken_outcome() -> Self {
-        Reason::StoreFailed.outcome_unknown("the store answered with an outcome of another kind of write").into()
+        Reason::StoreFailed
+            .outcome_unknown("the store answered with an outcome of another kind of write")
+            .into()
     }
 }

@@ -54,8 +54,8 @@ pub use error::ServiceError;
 pub use grant::Grant;
 pub use health::Health;
 pub use kvstore_storage::{
-    ArchiveHealth, Budget, ClusterStatus, Held, MemberRole, MemberStatus, MembershipChange, Reason, Refusal, RefusalClass, Reservation,
-    Shortage, Status, Store, StoreError, StoreState,
+    ArchiveHealth, Budget, ClusterStatus, Held, MemberRole, MemberStatus, MembershipChange, Reason,
+    Refusal, RefusalClass, Reservation, Shortage, Status, Store, StoreError, StoreState,
 };
 pub use messages::Channel;
 pub use nodes::{NodeState, OtherNodes};

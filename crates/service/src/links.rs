@@ -12,7 +12,10 @@ use crate::{Caller, Service, ServiceError, Session, Unauthenticated};
 const CONTEXT: &str = "kvstore 2026-12-22 signed links";
 
 fn mac(key: &[u8; 32], target: &str, end_seconds: i64) -> blake3::Hash {
-    blake3::keyed_hash(&blake3::derive_key(CONTEXT, key), format!("{end_seconds}\n{target}").as_bytes())
+    blake3::keyed_hash(
+        &blake3::derive_key(CONTEXT, key),
+        format!("{end_seconds}\n{target}").as_bytes(),
+    )
 }
 
 impl Session<'_> {
@@ -25,9 +28,17 @@ impl Session<'_> {
             return Ok(None);
         }
         let end_seconds = self.now().as_micros().div_euclid(1_000_000) + i64::from(ttl_seconds);
-        let signer = self.known_tokens().signer(self.caller.name()).ok().filter(|_| !self.caller.has_ended());
+        let signer = self
+            .known_tokens()
+            .signer(self.caller.name())
+            .ok()
+            .filter(|_| !self.caller.has_ended());
         let (key, _) = signer.ok_or(ServiceError::RightsEnded)?;
-        Ok(Some(format!("{}.{end_seconds}.{}", self.caller.name(), mac(&key, target, end_seconds).to_hex())))
+        Ok(Some(format!(
+            "{}.{end_seconds}.{}",
+            self.caller.name(),
+            mac(&key, target, end_seconds).to_hex()
+        )))
     }
 }
 
@@ -36,12 +47,18 @@ impl Service {
     ///
     /// # Errors
     /// The link is not valid now, or the tokens can't be read.
-    pub fn caller_of_link(&self, spellings: &[String], signature: &str) -> Result<Arc<Caller>, Unauthenticated> {
+    pub fn caller_of_link(
+        &self,
+        spellings: &[String],
+        signature: &str,
+    ) -> Result<Arc<Caller>, Unauthenticated> {
         let (name, end_seconds, sent) = parse(signature).ok_or(Unauthenticated::Unknown)?;
         let (key, caller) = self.known_tokens().signer(name)?;
         // Compared in constant time.
         let is_genuine = spellings.iter().any(|target| sent == mac(&key, target, end_seconds));
-        (is_genuine && self.now().as_micros().div_euclid(1_000_000) < end_seconds).then_some(caller).ok_or(Unauthenticated::Unknown)
+        (is_genuine && self.now().as_micros().div_euclid(1_000_000) < end_seconds)
+            .then_some(caller)
+            .ok_or(Unauthenticated::Unknown)
     }
 }
 

@@ -18,7 +18,11 @@ pub(crate) struct Load {
 impl Load {
     pub(crate) fn new() -> Self {
         describe_gauge!("kvstore_requests_in_flight", "Requests in progress.");
-        describe_gauge!("kvstore_in_flight_bytes", Unit::Bytes, "Memory reserved for request and response bodies.");
+        describe_gauge!(
+            "kvstore_in_flight_bytes",
+            Unit::Bytes,
+            "Memory reserved for request and response bodies."
+        );
         describe_gauge!("kvstore_listeners", "Watchers: clients that are waiting for changes.");
         Self {
             working: AtomicIsize::new(0),
@@ -31,7 +35,9 @@ impl Load {
 
     /// Sets the gauges. That is done for a scrape, so that requests do not pay for it.
     pub(crate) fn publish(&self, bytes: u64, listeners: usize) {
-        self.requests.set((self.working.load(Ordering::Relaxed) + self.exempt.load(Ordering::Relaxed)) as f64);
+        self.requests.set(
+            (self.working.load(Ordering::Relaxed) + self.exempt.load(Ordering::Relaxed)) as f64,
+        );
         self.bytes.set(bytes as f64);
         self.listeners.set(listeners as f64);
     }

@@ -8,8 +8,8 @@ use tokio::{sync::MutexGuard, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Caller, NewToken, Right, Service, ServiceError, Session, TokenRecord, access_document::AccessDocument, limits::TOKENS_MAX,
-    service::Written, tokens::KNOWN_FOR,
+    Caller, NewToken, Right, Service, ServiceError, Session, TokenRecord,
+    access_document::AccessDocument, limits::TOKENS_MAX, service::Written, tokens::KNOWN_FOR,
 };
 
 /// From one look at the document to the next.
@@ -42,22 +42,36 @@ impl Session<'_> {
     ///
     /// # Errors
     /// The name is taken, the server has no token of its own, or the store failed.
-    pub async fn create_token(&self, token: NewToken) -> Result<(TokenRecord, String), ServiceError> {
+    pub async fn create_token(
+        &self,
+        token: NewToken,
+    ) -> Result<(TokenRecord, String), ServiceError> {
         self.caller.check(Right::Admin)?;
         if !self.known_tokens().has_own() {
-            return Err(ServiceError::Tokens("start the server with KVSTORE_TOKEN first: without it everybody has all rights"));
+            return Err(ServiceError::Tokens(
+                "start the server with KVSTORE_TOKEN first: without it everybody has all rights",
+            ));
         }
         let mut secret = [0; 32];
-        getrandom::fill(&mut secret).map_err(|_| ServiceError::Tokens("the system has no random numbers"))?;
+        getrandom::fill(&mut secret)
+            .map_err(|_| ServiceError::Tokens("the system has no random numbers"))?;
         let secret = format!("kvt_{}", blake3::Hash::from_bytes(secret).to_hex());
-        let record = TokenRecord::new(token, self.now(), blake3::hash(secret.as_bytes()).to_hex().to_string());
+        let record = TokenRecord::new(
+            token,
+            self.now(),
+            blake3::hash(secret.as_bytes()).to_hex().to_string(),
+        );
         self.change_document(|document| {
             document.tokens.retain(|known| known.is_valid_at(self.now()));
             if document.tokens.iter().any(|known| known.name == record.name) {
-                return Err(ServiceError::Tokens("there is a token with this name; revoke it first, or choose another"));
+                return Err(ServiceError::Tokens(
+                    "there is a token with this name; revoke it first, or choose another",
+                ));
             }
             if document.tokens.len() >= TOKENS_MAX {
-                return Err(ServiceError::Tokens("there are as many tokens as can be; revoke some"));
+                return Err(ServiceError::Tokens(
+                    "there are as many tokens as can be; revoke some",
+                ));
             }
             document.tokens.push(record.clone());
             Ok(())
@@ -88,7 +102,10 @@ impl Session<'_> {
         Ok(was_there)
     }
 
-    async fn change_document(&self, mut change: impl FnMut(&mut AccessDocument) -> Result<(), ServiceError>) -> Result<(), ServiceError> {
+    async fn change_document(
+        &self,
+        mut change: impl FnMut(&mut AccessDocument) -> Result<(), ServiceError>,
+    ) -> Result<(), ServiceError> {
         let _administration = self.lock_administration().await?;
         for _ in 0..ATTEMPTS_MAX {
             let (before, condition) = self.read_document(Consistency::Linearizable).await?;
@@ -98,7 +115,8 @@ impl Session<'_> {
                 return Ok(());
             }
             let mutation = Mutation::put(document.to_bytes().into(), Expiry::default());
-            let item = Item { key: Key::of_access_document(), mutation, condition: Some(condition) };
+            let item =
+                Item { key: Key::of_access_document(), mutation, condition: Some(condition) };
             let _turn = self.known_tokens().turn.lock().await;
             if let Written::Applied(_) = self.write(&Arc::new(WriteBatch::one(item, None))).await? {
                 self.known_tokens().learn(&document, self.now());
@@ -117,17 +135,25 @@ impl Service {
     }
 
     async fn lock_administration(&self) -> Result<MutexGuard<'_, ()>, ServiceError> {
-        let locked = timeout(ADMINISTRATION_WAIT_MAX, self.known_tokens().administration.lock()).await;
+        let locked =
+            timeout(ADMINISTRATION_WAIT_MAX, self.known_tokens().administration.lock()).await;
         locked.map_err(|_| Reason::TooManyRequests.into())
     }
 
     /// The document, and the condition that it still is.
-    async fn read_document(&self, consistency: Consistency) -> Result<(AccessDocument, Condition), ServiceError> {
-        let entry = self.store.read(&Key::of_access_document(), Projection::Full, consistency).await?;
+    async fn read_document(
+        &self,
+        consistency: Consistency,
+    ) -> Result<(AccessDocument, Condition), ServiceError> {
+        let entry =
+            self.store.read(&Key::of_access_document(), Projection::Full, consistency).await?;
         let Some(entry) = entry else { return Ok((AccessDocument::default(), Condition::Absent)) };
         let document = AccessDocument::parse(&entry.value.unwrap_or_default());
         let document = document.map_err(|reason| {
-            tracing::error!(reason, "the tokens of the store can't be read: this node takes KVSTORE_TOKEN alone");
+            tracing::error!(
+                reason,
+                "the tokens of the store can't be read: this node takes KVSTORE_TOKEN alone"
+            );
             ServiceError::Tokens("the tokens of the store can't be read; see the server's log")
         })?;
         Ok((document, Condition::Revision(entry.header.revision)))
@@ -137,7 +163,9 @@ impl Service {
     pub async fn learn_tokens(&self, consistency: Consistency) {
         let _turn = self.known_tokens().turn.lock().await;
         match timeout(KNOWN_FOR - LOOK_INTERVAL, self.read_document(consistency)).await {
-            Ok(Ok((document, _))) if consistency == Consistency::Stale => self.known_tokens().learn_stale(&document, self.now()),
+            Ok(Ok((document, _))) if consistency == Consistency::Stale => {
+                self.known_tokens().learn_stale(&document, self.now())
+            }
             Ok(Ok((document, _))) => self.known_tokens().learn(&document, self.now()),
             _ => self.known_tokens().lose_sight(),
         }
@@ -151,7 +179,11 @@ impl Service {
             if self.store.capabilities().store_wide_order && !self.known_tokens().is_current() {
                 self.learn_tokens(Consistency::Stale).await;
             }
-            let interval = if self.known_tokens().is_unconfirmed() { STARTUP_LOOK_INTERVAL } else { LOOK_INTERVAL };
+            let interval = if self.known_tokens().is_unconfirmed() {
+                STARTUP_LOOK_INTERVAL
+            } else {
+                LOOK_INTERVAL
+            };
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(interval) => {}

@@ -29,22 +29,38 @@ impl Channel {
     /// Returns `None` if the name is too long or contains NUL.
     #[must_use]
     pub fn new(name: &str) -> Option<Self> {
-        Key::new(&format!("{PREFIX}{name}:")).ok().filter(|_| name.chars().count() <= Self::NAME_CHARS_MAX).map(Self)
+        Key::new(&format!("{PREFIX}{name}:"))
+            .ok()
+            .filter(|_| name.chars().count() <= Self::NAME_CHARS_MAX)
+            .map(Self)
     }
 
     /// Returns the messages among a page of changes, each with its channel.
     pub fn messages(events: &[ChangeEvent]) -> impl Iterator<Item = (Self, &Entry)> {
-        let puts = || events.iter().filter_map(|event| if let ChangeEvent::Put(entry) = event { Some(entry) } else { None });
-        let silent: HashSet<_> = puts().filter(|entry| entry.key.as_str() == SILENCE_MARKER).map(|entry| entry.header.revision).collect();
+        let puts = || {
+            events.iter().filter_map(|event| {
+                if let ChangeEvent::Put(entry) = event { Some(entry) } else { None }
+            })
+        };
+        let silent: HashSet<_> = puts()
+            .filter(|entry| entry.key.as_str() == SILENCE_MARKER)
+            .map(|entry| entry.header.revision)
+            .collect();
         puts()
-            .filter(move |entry| is_reserved(entry.key.as_str()) || !silent.contains(&entry.header.revision))
+            .filter(move |entry| {
+                is_reserved(entry.key.as_str()) || !silent.contains(&entry.header.revision)
+            })
             .filter_map(|entry| Some((Self::of_key(&entry.key)?, entry)))
     }
 
     /// The channel's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        self.0.as_str().strip_prefix(PREFIX).and_then(|rest| rest.strip_suffix(':')).unwrap_or_default()
+        self.0
+            .as_str()
+            .strip_prefix(PREFIX)
+            .and_then(|rest| rest.strip_suffix(':'))
+            .unwrap_or_default()
     }
 
     /// The key `pubsub:<channel>:`. A token needs permission for this key to use the channel.
@@ -83,9 +99,13 @@ pub(crate) fn ttl() -> Option<Ttl> {
 /// Returns a change as a watcher of this prefix sees it. A watcher receives messages only if it asked for a prefix under `pubsub:` that
 /// covers the whole channel, and it sees their keys without the reserved suffix.
 pub(crate) fn for_watcher(mut event: ChangeEvent, prefix: &str) -> Option<ChangeEvent> {
-    let (ChangeEvent::Put(Entry { key, .. }) | ChangeEvent::Deleted { key, .. } | ChangeEvent::Expired { key, .. }) = &mut event;
+    let (ChangeEvent::Put(Entry { key, .. })
+    | ChangeEvent::Deleted { key, .. }
+    | ChangeEvent::Expired { key, .. }) = &mut event;
     if is_reserved(key.as_str()) {
-        Channel::of_key(key).filter(|channel| prefix.starts_with(PREFIX) && channel.0.as_str().starts_with(prefix))?;
+        Channel::of_key(key).filter(|channel| {
+            prefix.starts_with(PREFIX) && channel.0.as_str().starts_with(prefix)
+        })?;
         *key = Key::new(key.as_str().strip_suffix(RESERVED_SUFFIX)?).ok()?;
     }
     Some(event)

@@ -106,7 +106,10 @@ mod tests {
     fn what_was_noted_last_is_told() {
         let nodes = OtherNodes::new(["a".to_owned(), "b".to_owned()]);
         let noted = nodes.clone();
-        assert_eq!(nodes.states().collect::<Vec<_>>(), [("a", NodeState::NotAsked), ("b", NodeState::NotAsked)]);
+        assert_eq!(
+            nodes.states().collect::<Vec<_>>(),
+            [("a", NodeState::NotAsked), ("b", NodeState::NotAsked)]
+        );
         let mut before = NodeState::NotAsked;
         for state in NodeState::ALL {
             assert_eq!(noted.note(1, state), before);

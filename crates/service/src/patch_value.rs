@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use kvstore_types::{
-    Condition, Edit, Entry, Expiry, Header, IdempotencyKey, Item, Key, Kind, Mutation, Patch, RequestHash, Unfit, UnfitItem, WriteBatch,
+    Condition, Edit, Entry, Expiry, Header, IdempotencyKey, Item, Key, Kind, Mutation, Patch,
+    RequestHash, Unfit, UnfitItem, WriteBatch,
 };
 
 use crate::{Right, ServiceError, Session, service::Written};
@@ -54,7 +55,8 @@ impl Session<'_> {
             // Its answer is what was stored.
             self.caller.check_key(Right::Read, &key)?;
         }
-        let mutation = Mutation::Patch(Patch { edit, expiry, value_bytes_max: self.limits().value_bytes_max });
+        let mutation =
+            Mutation::Patch(Patch { edit, expiry, value_bytes_max: self.limits().value_bytes_max });
         let (request, hash) = idempotency.unzip();
         let mut batch = WriteBatch::one(Item { key: key.clone(), mutation, condition }, request);
         if let Some(hash) = hash {
@@ -62,19 +64,34 @@ impl Session<'_> {
         }
         match self.write(&Arc::new(batch)).await? {
             Written::Applied(mut applied) => {
-                let stored = applied.items.first().and_then(|item| item.header.map(|header| (item.kind, header)));
+                let stored = applied
+                    .items
+                    .first()
+                    .and_then(|item| item.header.map(|header| (item.kind, header)));
                 let (kind, header) = stored.ok_or_else(ServiceError::broken_outcome)?;
-                let entry = self.shown(Entry::with_optional_value(key, header, applied.values.pop().map(|(_, value)| value)));
-                Ok(PatchAnswer::Stored { entry, created: kind == Kind::Created, replayed: applied.replayed })
+                let entry = self.shown(Entry::with_optional_value(
+                    key,
+                    header,
+                    applied.values.pop().map(|(_, value)| value),
+                ));
+                Ok(PatchAnswer::Stored {
+                    entry,
+                    created: kind == Kind::Created,
+                    replayed: applied.replayed,
+                })
             }
-            Written::ConditionFailed(failed) => Ok(PatchAnswer::ConditionFailed(failed.first().and_then(|failed| failed.current))),
-            Written::Unfit(unfit) => match unfit.first().ok_or_else(ServiceError::broken_outcome)? {
-                UnfitItem { reason: Unfit::Absent, .. } => Ok(PatchAnswer::Absent),
-                UnfitItem { reason: Unfit::TooLarge { bytes }, .. } => {
-                    self.check_value(*bytes, None).and(Err(ServiceError::broken_outcome()))
+            Written::ConditionFailed(failed) => {
+                Ok(PatchAnswer::ConditionFailed(failed.first().and_then(|failed| failed.current)))
+            }
+            Written::Unfit(unfit) => {
+                match unfit.first().ok_or_else(ServiceError::broken_outcome)? {
+                    UnfitItem { reason: Unfit::Absent, .. } => Ok(PatchAnswer::Absent),
+                    UnfitItem { reason: Unfit::TooLarge { bytes }, .. } => {
+                        self.check_value(*bytes, None).and(Err(ServiceError::broken_outcome()))
+                    }
+                    UnfitItem { reason, .. } => Ok(PatchAnswer::Unfit(*reason)),
                 }
-                UnfitItem { reason, .. } => Ok(PatchAnswer::Unfit(*reason)),
-            },
+            }
             Written::Unchanged => Err(ServiceError::broken_outcome()),
         }
     }

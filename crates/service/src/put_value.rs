@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use kvstore_types::{Condition, Entry, Expiry, Header, IdempotencyKey, Item, Key, Kind, Mutation, Value, WriteBatch};
+use kvstore_types::{
+    Condition, Entry, Expiry, Header, IdempotencyKey, Item, Key, Kind, Mutation, Value, WriteBatch,
+};
 
 use crate::{Right, ServiceError, Session, service::Written};
 
@@ -47,12 +49,21 @@ impl Session<'_> {
         let batch = Arc::new(WriteBatch::one(item, put.idempotency_key));
         match self.write(&batch).await? {
             Written::Applied(applied) => {
-                let stored = applied.items.first().and_then(|item| item.header.map(|header| (item.kind, header)));
+                let stored = applied
+                    .items
+                    .first()
+                    .and_then(|item| item.header.map(|header| (item.kind, header)));
                 let (kind, header) = stored.ok_or_else(ServiceError::broken_outcome)?;
                 let entry = self.shown(Entry::new(put.key, header, put.value));
-                Ok(PutAnswer::Stored { entry, created: kind == Kind::Created, replayed: applied.replayed })
+                Ok(PutAnswer::Stored {
+                    entry,
+                    created: kind == Kind::Created,
+                    replayed: applied.replayed,
+                })
             }
-            Written::ConditionFailed(failed) => Ok(PutAnswer::ConditionFailed(failed.first().and_then(|failed| failed.current))),
+            Written::ConditionFailed(failed) => {
+                Ok(PutAnswer::ConditionFailed(failed.first().and_then(|failed| failed.current)))
+            }
             Written::Unchanged | Written::Unfit(_) => Err(ServiceError::broken_outcome()),
         }
     }

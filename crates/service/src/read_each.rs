@@ -10,13 +10,28 @@ impl Session<'_> {
     ///
     /// # Errors
     /// The first key that was not shown may not be read, or the store failed.
-    pub async fn read_each(&self, keys: &[&str], consistency: Consistency, show: &mut ShowValue<'_>) -> Result<(), ServiceError> {
-        let permitted = keys.iter().take(READ_KEYS_MAX).take_while(|key| !key.is_empty() && self.caller.may_read_text(key)).count();
+    pub async fn read_each(
+        &self,
+        keys: &[&str],
+        consistency: Consistency,
+        show: &mut ShowValue<'_>,
+    ) -> Result<(), ServiceError> {
+        let permitted = keys
+            .iter()
+            .take(READ_KEYS_MAX)
+            .take_while(|key| !key.is_empty() && self.caller.may_read_text(key))
+            .count();
         if permitted == 0 {
-            keys.iter().take(1).filter_map(|key| Key::new(key).ok()).try_for_each(|key| self.caller.check_key(Right::Read, &key))?;
+            keys.iter()
+                .take(1)
+                .filter_map(|key| Key::new(key).ok())
+                .try_for_each(|key| self.caller.check_key(Right::Read, &key))?;
             show(None);
             return Ok(());
         }
-        Ok(self.store.read_each(keys.get(..permitted).unwrap_or_default(), consistency, show).await?)
+        Ok(self
+            .store
+            .read_each(keys.get(..permitted).unwrap_or_default(), consistency, show)
+            .await?)
     }
 }

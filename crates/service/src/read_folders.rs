@@ -5,7 +5,9 @@
 use std::time::{Duration, Instant};
 
 use kvstore_storage::{Held, Reservation};
-use kvstore_types::{Consistency, Entry, Key, KeyFilter, Projection, RangeQuery, limits::KEY_CHARS_MAX};
+use kvstore_types::{
+    Consistency, Entry, Key, KeyFilter, Projection, RangeQuery, limits::KEY_CHARS_MAX,
+};
 
 use crate::{Right, ServiceError, Session, limits::FOLDERS_MS_MAX, read_range::read_page};
 
@@ -40,14 +42,22 @@ impl Session<'_> {
     ///
     /// # Errors
     /// No memory is left for the page, or the store failed.
-    pub async fn read_folders(&self, query: FoldersQuery<'_>) -> Result<FoldersAnswer, ServiceError> {
+    pub async fn read_folders(
+        &self,
+        query: FoldersQuery<'_>,
+    ) -> Result<FoldersAnswer, ServiceError> {
         let FoldersQuery { scan: mut query, prefix, delimiter, folders_only } = query;
         self.caller.check_range(Right::Read, &query.range)?;
         if folders_only {
             query.filter = Some(KeyFilter::contains_behind(prefix, delimiter));
             query.projection = Projection::Header;
         }
-        let mut answer = FoldersAnswer { entries: Vec::new(), prefixes: Vec::new(), next: None, reservations: Vec::new() };
+        let mut answer = FoldersAnswer {
+            entries: Vec::new(),
+            prefixes: Vec::new(),
+            next: None,
+            reservations: Vec::new(),
+        };
         let (limit, started) = (query.limit, Instant::now());
         // One at first: behind a folder there is likely another. Twice as many where there is none.
         let mut step = 1;
@@ -55,7 +65,8 @@ impl Session<'_> {
             query.after = query.after.map(|after| beyond(after, prefix, delimiter, query.reverse));
             let left = limit - answer.entries.len() - answer.prefixes.len();
             query.limit = step.min(left);
-            let Held { value: page, share } = read_page(&*self.store, &query, Consistency::Linearizable).await?;
+            let Held { value: page, share } =
+                read_page(&*self.store, &query, Consistency::Linearizable).await?;
             answer.reservations.push(share);
             step *= 2;
             let mut next = page.next;
@@ -72,8 +83,8 @@ impl Session<'_> {
                     }
                 }
             }
-            let is_full =
-                answer.entries.len() + answer.prefixes.len() >= limit || started.elapsed() > Duration::from_millis(FOLDERS_MS_MAX);
+            let is_full = answer.entries.len() + answer.prefixes.len() >= limit
+                || started.elapsed() > Duration::from_millis(FOLDERS_MS_MAX);
             if next.is_none() || is_full {
                 answer.next = next;
                 return Ok(answer);
@@ -93,12 +104,14 @@ fn folder<'a>(key: &'a Key, prefix: &str, delimiter: &str) -> Option<&'a str> {
 /// The cursor that stands for a folder that was shown. A key that is the folder's name alone is an entry beside it, and lies before all
 /// that the folder holds.
 fn passed(folder: &str, reverse: bool) -> Result<Key, ServiceError> {
-    Key::new(&format!("{folder}{}", if reverse { '\u{1}' } else { char::MAX })).map_err(|_| ServiceError::broken_outcome())
+    Key::new(&format!("{folder}{}", if reverse { '\u{1}' } else { char::MAX }))
+        .map_err(|_| ServiceError::broken_outcome())
 }
 
 /// The last key that the folder of such a cursor could hold, in the direction of the scan; another cursor as it is.
 fn beyond(after: Key, prefix: &str, delimiter: &str, reverse: bool) -> Key {
-    let is_passed = folder(&after, prefix, delimiter).is_some_and(|folder| passed(folder, reverse).is_ok_and(|passed| passed == after));
+    let is_passed = folder(&after, prefix, delimiter)
+        .is_some_and(|folder| passed(folder, reverse).is_ok_and(|passed| passed == after));
     if reverse || !is_passed {
         return after;
     }

@@ -21,13 +21,18 @@ impl Session<'_> {
     ///
     /// # Errors
     /// Too many keys, no memory left for the answer, or the store failed.
-    pub async fn read_many(&self, keys: &[Key], consistency: Consistency) -> Result<ManyAnswer, ServiceError> {
+    pub async fn read_many(
+        &self,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<ManyAnswer, ServiceError> {
         if keys.len() > READ_KEYS_MAX {
             return Err(ServiceError::TooManyKeys { keys: keys.len() });
         }
         keys.iter().try_for_each(|key| self.caller.check_key(Right::Read, key))?;
         let applied = self.applied(consistency);
-        let Held { value: entries, share: reservation } = self.store.read_many(keys, consistency).await?;
+        let Held { value: entries, share: reservation } =
+            self.store.read_many(keys, consistency).await?;
         Ok(ManyAnswer { entries, applied, reservation })
     }
 }

@@ -28,7 +28,12 @@ impl Session<'_> {
     ///
     /// # Errors
     /// No memory is left for the values, or the store failed.
-    pub async fn read_previews(&self, mut entries: Vec<Entry>, bytes: usize, read: Consistency) -> Result<PreviewsAnswer, ServiceError> {
+    pub async fn read_previews(
+        &self,
+        mut entries: Vec<Entry>,
+        bytes: usize,
+        read: Consistency,
+    ) -> Result<PreviewsAnswer, ServiceError> {
         entries.iter().try_for_each(|entry| self.caller.check_key(Right::Read, &entry.key))?;
         let fitting = leading(entries.iter(), PAGE_BYTES_MAX as u64);
         let is_cut = fitting < entries.len();
@@ -36,10 +41,16 @@ impl Session<'_> {
         let cut_after = entries.last().filter(|_| is_cut).map(|entry| entry.key.clone());
 
         let mut reservations = Vec::new();
-        let mut small: Vec<_> = entries.iter_mut().filter(|entry| entry.header.value_len < PREVIEWED_VALUE_BYTES_LIMIT).collect();
+        let mut small: Vec<_> = entries
+            .iter_mut()
+            .filter(|entry| entry.header.value_len < PREVIEWED_VALUE_BYTES_LIMIT)
+            .collect();
         let mut rest = small.as_mut_slice();
         while !rest.is_empty() {
-            let length = leading(rest.iter().take(READ_KEYS_MAX).map(|entry| &**entry), PREVIEWS_READ_BYTES_MAX);
+            let length = leading(
+                rest.iter().take(READ_KEYS_MAX).map(|entry| &**entry),
+                PREVIEWS_READ_BYTES_MAX,
+            );
             let (part, later) = rest.split_at_mut(length);
             reservations.push(self.fill(part, bytes, read).await?);
             rest = later;
@@ -47,12 +58,20 @@ impl Session<'_> {
         Ok(PreviewsAnswer { entries, cut_after, reservations })
     }
 
-    async fn fill(&self, entries: &mut [&mut Entry], bytes: usize, read: Consistency) -> Result<Reservation, ServiceError> {
+    async fn fill(
+        &self,
+        entries: &mut [&mut Entry],
+        bytes: usize,
+        read: Consistency,
+    ) -> Result<Reservation, ServiceError> {
         let keys: Vec<_> = entries.iter().map(|entry| entry.key.clone()).collect();
         let Held { value: found, mut share } = self.store.read_many(&keys, read).await?;
         let mut kept = 0;
         for (entry, found) in entries.iter_mut().zip(found) {
-            let Some(value) = found.filter(|found| found.header.revision == entry.header.revision).and_then(|found| found.value) else {
+            let Some(value) = found
+                .filter(|found| found.header.revision == entry.header.revision)
+                .and_then(|found| found.value)
+            else {
                 continue;
             };
             let beginning = value.get(..bytes).unwrap_or(&value);
@@ -71,7 +90,9 @@ fn leading<'a>(entries: impl Iterator<Item = &'a Entry>, limit: u64) -> usize {
     let mut total = 0;
     let within = |entry: &&Entry| {
         let has_room = total < limit;
-        total += Some(entry.header.value_len).filter(|length| *length < PREVIEWED_VALUE_BYTES_LIMIT).unwrap_or(0);
+        total += Some(entry.header.value_len)
+            .filter(|length| *length < PREVIEWED_VALUE_BYTES_LIMIT)
+            .unwrap_or(0);
         has_room
     };
     entries.take_while(within).count()

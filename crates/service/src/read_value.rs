@@ -18,7 +18,12 @@ impl Session<'_> {
     ///
     /// # Errors
     /// No memory is left for the answer, or the store failed.
-    pub async fn read_value(&self, key: &Key, projection: Projection, consistency: Consistency) -> Result<ReadAnswer, ServiceError> {
+    pub async fn read_value(
+        &self,
+        key: &Key,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> Result<ReadAnswer, ServiceError> {
         self.caller.check_key(Right::Read, key)?;
         let applied = self.applied(consistency);
         let entry = self.store.read(key, projection, consistency).await?;

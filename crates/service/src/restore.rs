@@ -19,7 +19,11 @@ impl Session<'_> {
             self.caller.check_key(Right::Write, &item.key)?;
             self.check_value(item.value.len(), Some(index))?;
         }
-        tracing::info!(by = self.caller.name(), entries = batch.items().len(), "entries are to be restored");
+        tracing::info!(
+            by = self.caller.name(),
+            entries = batch.items().len(),
+            "entries are to be restored"
+        );
         Ok(self.store.restore(Arc::new(batch)).await?)
     }
 }

@@ -18,7 +18,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     BackupAnswer, Service, ServiceError,
-    limits::{BACKUP_RETRY_SECONDS_MAX, BACKUP_RETRY_SECONDS_MIN, SCHEDULE_LOOK_SECONDS, SCHEDULED_BACKUP_BYTES_PER_SECOND},
+    limits::{
+        BACKUP_RETRY_SECONDS_MAX, BACKUP_RETRY_SECONDS_MIN, SCHEDULE_LOOK_SECONDS,
+        SCHEDULED_BACKUP_BYTES_PER_SECOND,
+    },
 };
 
 /// When and where backups are made.
@@ -42,9 +45,13 @@ enum Failure {
     Copy(#[from] ServiceError),
     #[error(transparent)]
     Write(#[from] BackupError),
-    #[error("the copy does not read back as it was written, and was removed: {0}. Look at the disk of the backups (dmesg)")]
+    #[error(
+        "the copy does not read back as it was written, and was removed: {0}. Look at the disk of the backups (dmesg)"
+    )]
     Garbled(String),
-    #[error("the copy has damage of the store itself, and was removed: {0}. Look at the disk of the data (dmesg), and restore a backup")]
+    #[error(
+        "the copy has damage of the store itself, and was removed: {0}. Look at the disk of the data (dmesg), and restore a backup"
+    )]
     Damaged(String),
     #[error("it was cut short")]
     CutShort,
@@ -61,12 +68,18 @@ struct Made {
 
 impl Service {
     /// Makes backups until it is stopped. A store that has no files of its own makes none.
-    pub async fn keep_backups(self, schedule: BackupSchedule, clock: Arc<dyn Clock>, stop: CancellationToken) {
+    pub async fn keep_backups(
+        self,
+        schedule: BackupSchedule,
+        clock: Arc<dyn Clock>,
+        stop: CancellationToken,
+    ) {
         let Some(identity) = self.store.identity() else { return };
         let folder = BackupFolder::new(&schedule.dir, &identity);
         let last = last_before(&folder, clock.wall()).await;
         self.backup_record.start(schedule.every, last, Arc::clone(&clock));
-        let next_in_seconds = last.map_or(0, |last| seconds_until(plus(last, schedule.every), clock.wall()));
+        let next_in_seconds =
+            last.map_or(0, |last| seconds_until(plus(last, schedule.every), clock.wall()));
         let mut due = clock.now().plus_seconds(next_in_seconds);
         tracing::info!(directory = %schedule.dir.display(), next_in_seconds, keep = schedule.keep, "backups are made on a schedule");
         let mut failures = 0;
@@ -75,7 +88,8 @@ impl Service {
                 () = stop.cancelled() => return,
                 () = until(&*clock, due) => {}
             }
-            let (began, begun, next) = (Instant::now(), clock.wall(), plus(clock.now(), schedule.every));
+            let (began, begun, next) =
+                (Instant::now(), clock.wall(), plus(clock.now(), schedule.every));
             match self.make_backup(&folder, &schedule, begun, &stop).await {
                 _ if stop.is_cancelled() => return,
                 Ok(Made { path, revision, bytes, removed }) => {
@@ -140,7 +154,9 @@ fn write(
     let manifest = backup.manifest();
     let (revision, bytes) = (manifest.revision(), manifest.bytes());
     let mut pace = Pace::new(SCHEDULED_BACKUP_BYTES_PER_SECOND, stop);
-    new.write(manifest, schedule.free_space_floor_bytes, |file| backup.open(file), &mut |bytes| pace.pass(bytes))?;
+    new.write(manifest, schedule.free_space_floor_bytes, |file| backup.open(file), &mut |bytes| {
+        pace.pass(bytes)
+    })?;
     // What it held on to in the data directory is freed before the long check.
     drop(backup);
     check(&new, schedule, pace)?;
@@ -167,7 +183,9 @@ fn check(new: &NewBackup, schedule: &BackupSchedule, mut pace: Pace) -> Result<(
     }
 }
 
-async fn on_quiet_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
+async fn on_quiet_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
     background::on_quiet_thread("backup", work).await.ok_or(Failure::CutShort)
 }
 

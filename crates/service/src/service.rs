@@ -2,8 +2,13 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{ArchiveControl, Budget, Clock, Reason, Reservation, Store, StoreError, SystemClock};
-use kvstore_types::{Consistency, FailedCondition, Key, Outcome, Projection, Revision, Timestamp, UnfitItem, WriteBatch, limits};
+use kvstore_storage::{
+    ArchiveControl, Budget, Clock, Reason, Reservation, Store, StoreError, SystemClock,
+};
+use kvstore_types::{
+    Consistency, FailedCondition, Key, Outcome, Projection, Revision, Timestamp, UnfitItem,
+    WriteBatch, limits,
+};
 
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -140,12 +145,16 @@ impl Service {
 
     /// Brings the gauges of requests, memory and listeners up to date, for a scrape.
     pub fn publish_load(&self) {
-        self.load.publish(self.budget.used(), self.limits.listeners_max - self.listeners.available_permits());
+        self.load.publish(
+            self.budget.used(),
+            self.limits.listeners_max - self.listeners.available_permits(),
+        );
     }
 
     /// For a stale read: the revision up to which it shows all changes, where the store can tell one.
     pub(crate) fn applied(&self, consistency: Consistency) -> Option<Revision> {
-        (consistency == Consistency::Stale && self.tells_applied()).then(|| self.store.applied_revision())
+        (consistency == Consistency::Stale && self.tells_applied())
+            .then(|| self.store.applied_revision())
     }
 
     /// Whether a stale read has a revision up to which it shows all changes.
@@ -154,7 +163,11 @@ impl Service {
         self.store.capabilities().store_wide_order
     }
 
-    pub(crate) fn check_value(&self, bytes: usize, item: Option<usize>) -> Result<(), ServiceError> {
+    pub(crate) fn check_value(
+        &self,
+        bytes: usize,
+        item: Option<usize>,
+    ) -> Result<(), ServiceError> {
         if bytes <= self.limits.value_bytes_max {
             return Ok(());
         }
@@ -162,7 +175,11 @@ impl Service {
     }
 
     /// Replaces "out of memory" with a permanent error if the values of these keys would not fit even on an idle server.
-    pub(crate) async fn classify_read_error(&self, error: ServiceError, keys: &[Key]) -> ServiceError {
+    pub(crate) async fn classify_read_error(
+        &self,
+        error: ServiceError,
+        keys: &[Key],
+    ) -> ServiceError {
         if keys.len() < 2 || error.reason() != Some(Reason::MemoryFull) {
             return error;
         }
@@ -170,7 +187,10 @@ impl Service {
         let limit = self.budget.limit() / 8 * 5;
         let (mut total, mut largest) = (0, 0);
         for key in keys {
-            let Ok(entry) = self.store.read(key, Projection::Header, Consistency::Stale).await else { break };
+            let Ok(entry) = self.store.read(key, Projection::Header, Consistency::Stale).await
+            else {
+                break;
+            };
             let length = entry.map_or(0, |entry| entry.header.value_len);
             // A value exists twice while it is read, and one piece of up to 64 KiB exists twice while it is sent.
             (total, largest) = (total + length + length.min(64 << 10), length.max(largest));

@@ -57,7 +57,11 @@ impl Service {
     /// # Errors
     /// The caller's rights have ended, too many requests are under way, or the memory or the token's rate is used up. A refused
     /// request takes nothing, not even from the rate.
-    pub fn enter<'a>(&'a self, caller: &'a Caller, demand: Demand) -> Result<Session<'a>, ServiceError> {
+    pub fn enter<'a>(
+        &'a self,
+        caller: &'a Caller,
+        demand: Demand,
+    ) -> Result<Session<'a>, ServiceError> {
         self.enter_run(caller, 1, demand).map(|(session, _)| session)
     }
 
@@ -66,7 +70,12 @@ impl Service {
     ///
     /// # Errors
     /// As for [`Self::enter`].
-    pub fn enter_run<'a>(&'a self, caller: &'a Caller, commands: usize, demand: Demand) -> Result<(Session<'a>, usize), ServiceError> {
+    pub fn enter_run<'a>(
+        &'a self,
+        caller: &'a Caller,
+        commands: usize,
+        demand: Demand,
+    ) -> Result<(Session<'a>, usize), ServiceError> {
         if caller.has_ended() {
             return Err(ServiceError::RightsEnded);
         }
@@ -122,12 +131,17 @@ impl Session<'_> {
     /// Checks that the caller may publish, if a write to this key would publish a message.
     pub(crate) fn check_channel(&self, key: &Key) -> Result<(), ServiceError> {
         let channel = Channel::of_key(key).filter(|_| self.keeps_changes());
-        channel.map_or(Ok(()), |channel| self.caller.check_key(Right::Write, channel.permission_key()))
+        channel
+            .map_or(Ok(()), |channel| self.caller.check_key(Right::Write, channel.permission_key()))
     }
 
     /// An entry as the answer to a write shows it: without the value, where the caller may not read.
     pub(crate) fn shown(&self, entry: Entry) -> Entry {
-        if self.caller.may_read(&entry.key) { entry } else { Entry { value: None, media_type: None, ..entry } }
+        if self.caller.may_read(&entry.key) {
+            entry
+        } else {
+            Entry { value: None, media_type: None, ..entry }
+        }
     }
 }
 

@@ -40,7 +40,9 @@ pub enum Unauthenticated {
     #[error("the tokens of the store can't be read now")]
     Unread,
     /// The store has tokens, and this node was started without its own.
-    #[error("the store has tokens, and this node was started without KVSTORE_TOKEN: it lets nobody in")]
+    #[error(
+        "the store has tokens, and this node was started without KVSTORE_TOKEN: it lets nobody in"
+    )]
     NotConfigured,
 }
 
@@ -86,8 +88,15 @@ impl TokenTable {
             let caller = Caller::of_token(record, vec![Grant::unscoped(&[Right::Metrics])]);
             Some((*Hash::from_hex(&record.hash).ok()?.as_bytes(), Arc::new(caller)))
         };
-        let scrapers = records.filter(|record| record.grants().iter().any(|grant| grant.rights.contains(&Right::Metrics)));
-        Self { scrapers: scrapers.filter_map(scraper).collect(), are_there: true, is_unread: true, ..Self::default() }
+        let scrapers = records.filter(|record| {
+            record.grants().iter().any(|grant| grant.rights.contains(&Right::Metrics))
+        });
+        Self {
+            scrapers: scrapers.filter_map(scraper).collect(),
+            are_there: true,
+            is_unread: true,
+            ..Self::default()
+        }
     }
 }
 
@@ -98,7 +107,9 @@ impl Tokens {
         if self.own.load().as_ref().is_some_and(|own| own.hash == hash) {
             return;
         }
-        let before = self.own.swap(Some(Arc::new(OwnToken { hash, caller: Arc::new(Caller::with_all_rights()) })));
+        let before = self
+            .own
+            .swap(Some(Arc::new(OwnToken { hash, caller: Arc::new(Caller::with_all_rights()) })));
         self.generation.fetch_add(1, Ordering::Release);
         if let Some(before) = before {
             before.caller.end();
@@ -160,8 +171,16 @@ impl Tokens {
         if hash == own.hash {
             return Ok(Arc::clone(&own.caller));
         }
-        let caller = known.by_hash.get(hash.as_bytes()).map(|(_, caller)| caller).filter(|caller| !caller.has_ended());
-        caller.cloned().ok_or(if known.is_unread { Unauthenticated::Unread } else { Unauthenticated::Unknown })
+        let caller = known
+            .by_hash
+            .get(hash.as_bytes())
+            .map(|(_, caller)| caller)
+            .filter(|caller| !caller.has_ended());
+        caller.cloned().ok_or(if known.is_unread {
+            Unauthenticated::Unread
+        } else {
+            Unauthenticated::Unknown
+        })
     }
 
     /// A caller for the metrics alone, where [`Self::caller`] says [`Unauthenticated::Unread`].
@@ -178,8 +197,15 @@ impl Tokens {
             return Ok((*own.hash.as_bytes(), Arc::clone(&own.caller)));
         }
         let known = self.known.load();
-        let found = known.by_hash.iter().find(|(_, (record, caller))| record.name == name && !caller.has_ended());
-        let (hash, (_, caller)) = found.ok_or(if known.is_unread { Unauthenticated::Unread } else { Unauthenticated::Unknown })?;
+        let found = known
+            .by_hash
+            .iter()
+            .find(|(_, (record, caller))| record.name == name && !caller.has_ended());
+        let (hash, (_, caller)) = found.ok_or(if known.is_unread {
+            Unauthenticated::Unread
+        } else {
+            Unauthenticated::Unknown
+        })?;
         Ok((*blake3::keyed_hash(own.hash.as_bytes(), hash).as_bytes(), Arc::clone(caller)))
     }
 
@@ -188,8 +214,17 @@ impl Tokens {
         while !self.learn_after(&self.known.load_full(), document, now) {}
     }
 
-    fn learn_after(&self, before: &Arc<TokenTable>, document: &AccessDocument, now: Timestamp) -> bool {
-        let mut known = TokenTable { are_there: !document.tokens.is_empty(), read_at: Some(Instant::now()), ..TokenTable::default() };
+    fn learn_after(
+        &self,
+        before: &Arc<TokenTable>,
+        document: &AccessDocument,
+        now: Timestamp,
+    ) -> bool {
+        let mut known = TokenTable {
+            are_there: !document.tokens.is_empty(),
+            read_at: Some(Instant::now()),
+            ..TokenTable::default()
+        };
         for record in document.tokens.iter().filter(|record| record.is_valid_at(now)) {
             let Ok(hash) = Hash::from_hex(&record.hash) else { continue };
             let same = before.by_hash.get(hash.as_bytes()).filter(|(known, _)| known == record);
@@ -208,7 +243,10 @@ impl Tokens {
             self.learn(document, now);
         } else if before.is_unread || (!before.are_there && !document.tokens.is_empty()) {
             let is_unconfirmed = is_first || before.is_unconfirmed;
-            self.replace(&before, TokenTable { is_unconfirmed, ..TokenTable::outdated(document.tokens.iter()) });
+            self.replace(
+                &before,
+                TokenTable { is_unconfirmed, ..TokenTable::outdated(document.tokens.iter()) },
+            );
         }
     }
 
@@ -228,7 +266,9 @@ impl Tokens {
         if !known.are_there || known.read_at.is_none_or(|at| at.elapsed() <= KNOWN_FOR) {
             return;
         }
-        if self.replace(&known, TokenTable::outdated(known.by_hash.values().map(|(record, _)| record))) {
+        if self
+            .replace(&known, TokenTable::outdated(known.by_hash.values().map(|(record, _)| record)))
+        {
             tracing::warn!(
                 "the tokens of the store can't be read: until they can, this node takes KVSTORE_TOKEN, and others for /metrics alone"
             );
@@ -268,7 +308,11 @@ mod tests {
                 ttl_seconds: Some(10),
                 requests_per_second: None,
             };
-            TokenRecord::new(new, Timestamp::ZERO, blake3::hash(name.as_bytes()).to_hex().to_string())
+            TokenRecord::new(
+                new,
+                Timestamp::ZERO,
+                blake3::hash(name.as_bytes()).to_hex().to_string(),
+            )
         };
         AccessDocument { tokens: tokens.iter().map(record).collect(), ..AccessDocument::default() }
     }
@@ -293,15 +337,28 @@ mod tests {
 
     #[test]
     fn an_unconfirmed_copy_allows_the_metrics_alone() {
-        let (tokens, copy) = (Tokens::default(), document(&[("a", Right::Read), ("m", Right::Metrics)]));
+        let (tokens, copy) =
+            (Tokens::default(), document(&[("a", Right::Read), ("m", Right::Metrics)]));
         tokens.set_own("own");
         tokens.learn_stale(&copy, Timestamp::ZERO);
-        assert_eq!((tokens.caller(Some(b"a")).err(), tokens.can_admit()), (Some(Unauthenticated::Unread), false));
-        assert!(tokens.scraper(b"m", Timestamp::ZERO).is_some() && tokens.scraper(b"a", Timestamp::ZERO).is_none());
-        assert!(tokens.scraper(b"m", Timestamp::from_micros(10_000_000)).is_none(), "it has expired");
+        assert_eq!(
+            (tokens.caller(Some(b"a")).err(), tokens.can_admit()),
+            (Some(Unauthenticated::Unread), false)
+        );
+        assert!(
+            tokens.scraper(b"m", Timestamp::ZERO).is_some()
+                && tokens.scraper(b"a", Timestamp::ZERO).is_none()
+        );
+        assert!(
+            tokens.scraper(b"m", Timestamp::from_micros(10_000_000)).is_none(),
+            "it has expired"
+        );
         tokens.learn(&document(&[("a", Right::Read)]), Timestamp::ZERO);
         tokens.learn_stale(&copy, Timestamp::ZERO);
-        assert!(tokens.can_admit() && tokens.scraper(b"m", Timestamp::ZERO).is_none(), "a confirmed document outranks the copy");
+        assert!(
+            tokens.can_admit() && tokens.scraper(b"m", Timestamp::ZERO).is_none(),
+            "a confirmed document outranks the copy"
+        );
     }
 
     #[test]
@@ -319,7 +376,11 @@ mod tests {
         tokens.set_own("old");
         assert!(!caller.has_ended(), "it is the same");
         tokens.set_own("new");
-        assert!(caller.has_ended() && tokens.caller(Some(b"old")).is_err() && tokens.caller(Some(b"new")).is_ok());
+        assert!(
+            caller.has_ended()
+                && tokens.caller(Some(b"old")).is_err()
+                && tokens.caller(Some(b"new")).is_ok()
+        );
     }
 
     #[test]
@@ -328,7 +389,10 @@ mod tests {
         closed.set_own("own");
         for tokens in [&open, &closed] {
             tokens.lose_sight();
-            assert_eq!((tokens.caller(Some(b"a")).err(), tokens.can_admit()), (Some(Unauthenticated::Unread), tokens.has_own()));
+            assert_eq!(
+                (tokens.caller(Some(b"a")).err(), tokens.can_admit()),
+                (Some(Unauthenticated::Unread), tokens.has_own())
+            );
             tokens.learn(&AccessDocument::default(), Timestamp::ZERO);
             tokens.lose_sight();
         }

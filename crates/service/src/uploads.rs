@@ -58,7 +58,8 @@ impl Place {
     /// Has the last upload give way, if this is the first. `false` where it is not.
     fn displaces_last(&self) -> bool {
         self.uploads.with(|order| {
-            let is_first = order.under_way.first_key_value().is_some_and(|(first, _)| *first == self.number);
+            let is_first =
+                order.under_way.first_key_value().is_some_and(|(first, _)| *first == self.number);
             if is_first && order.under_way.len() > 1 {
                 order.under_way.pop_last().inspect(|(_, last)| last.notify_one());
             }

@@ -63,7 +63,8 @@ impl Allowance {
         if self.values > 0 && values > self.values_max {
             return Err(Refusal::Full { limit: self.values_max });
         }
-        let entries = self.entries + key.as_bytes().len() as u64 + value_len + ITEM_OVERHEAD_BYTES as u64;
+        let entries =
+            self.entries + key.as_bytes().len() as u64 + value_len + ITEM_OVERHEAD_BYTES as u64;
         // A value that lies apart is there twice while it is copied out of the engine.
         let copied = if value_len > INLINE_VALUE_BYTES_MAX as u64 { value_len } else { 0 };
         let needed = (entries + copied).min(self.most);
@@ -114,7 +115,10 @@ impl ValueShare {
             return Ok(Self(None));
         }
         // It is there twice while it is copied out of the engine.
-        budget.reserve((value_len * 2).min(most(budget))).map(|share| Self(Some(share))).ok_or(EngineError::NoRoom)
+        budget
+            .reserve((value_len * 2).min(most(budget)))
+            .map(|share| Self(Some(share)))
+            .ok_or(EngineError::NoRoom)
     }
 
     /// The value, which holds its share until it is sent.

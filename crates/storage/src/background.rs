@@ -23,7 +23,10 @@ const CHECK_MEMORY_MB: u64 = 32;
 pub type CheckDatabase = fn(&Path, u64, &mut dyn CheckObserver) -> Checked;
 
 /// Runs work on a thread of its own with a low priority. `None` where there is no thread, or it panicked.
-pub async fn on_quiet_thread<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub async fn on_quiet_thread<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
     let (done, result) = oneshot::channel();
     let runtime = Handle::current();
     let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
@@ -79,7 +82,8 @@ impl Pace {
         }
         let (now, due) = (Instant::now(), self.due);
         // What was slower than the rate is not made up for.
-        self.due = due.max(now) + Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
+        self.due = due.max(now)
+            + Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
         Ok((due > now + Duration::from_millis(10)).then_some(due))
     }
 

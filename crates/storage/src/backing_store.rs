@@ -24,10 +24,18 @@ pub trait BackingStore: Store {
     async fn fence(&self, node: NodeId, turn: &Turn) -> Result<Fence, StoreError>;
 
     /// [`Store::write`] under a cover, which is told what becomes of the write, also where the caller has gone away.
-    async fn write_under(&self, batch: Arc<WriteBatch>, cover: Box<dyn Cover>) -> Result<Outcome, StoreError>;
+    async fn write_under(
+        &self,
+        batch: Arc<WriteBatch>,
+        cover: Box<dyn Cover>,
+    ) -> Result<Outcome, StoreError>;
 
     /// [`Store::restore`] in the same way.
-    async fn restore_under(&self, batch: Arc<RestoreBatch>, cover: Box<dyn Cover>) -> Result<RestoreOutcome, StoreError>;
+    async fn restore_under(
+        &self,
+        batch: Arc<RestoreBatch>,
+        cover: Box<dyn Cover>,
+    ) -> Result<RestoreOutcome, StoreError>;
 }
 
 /// What keeps cached answers true while a write may take effect: from `begin` to `end`. Dropped in between, it stays as long as the

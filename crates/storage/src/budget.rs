@@ -34,7 +34,13 @@ impl MemoryPlan {
         let process = if total / 8 < 64 << 20 { total / 8 } else { 64 << 20 };
         let block_cache = total / 2 - process;
         let in_flight = total / 4;
-        Self { block_cache, write_buffers: block_cache / 2, entry_cache: total / 8, in_flight, answers: in_flight / 4 * 3 }
+        Self {
+            block_cache,
+            write_buffers: block_cache / 2,
+            entry_cache: total / 8,
+            in_flight,
+            answers: in_flight / 4 * 3,
+        }
     }
 }
 
@@ -100,7 +106,9 @@ impl Budget {
     fn take(&self, bytes: u64, is_small: bool) -> bool {
         let Counter { limit, used, whole } = &*self.0;
         let limit = if is_small { limit.saturating_add(limit / 8) } else { *limit };
-        let taken = used.fetch_update(Ordering::AcqRel, Ordering::Acquire, |used| used.checked_add(bytes).filter(|sum| *sum <= limit));
+        let taken = used.fetch_update(Ordering::AcqRel, Ordering::Acquire, |used| {
+            used.checked_add(bytes).filter(|sum| *sum <= limit)
+        });
         if taken.is_err() {
             return false;
         }
@@ -183,7 +191,11 @@ mod tests {
         let budget = Budget::new(MIB);
         let mut share = budget.reserve(MIB / 2).unwrap();
         assert!(!share.set(MIB + 1), "more than there is");
-        assert_eq!((share.bytes(), budget.used()), (MIB / 2, MIB / 2), "a refused share stays as it was");
+        assert_eq!(
+            (share.bytes(), budget.used()),
+            (MIB / 2, MIB / 2),
+            "a refused share stays as it was"
+        );
         assert!(share.set(MIB));
         assert!(budget.reserve(SMALL_BYTES + 1).is_none());
         assert!(share.set(10));

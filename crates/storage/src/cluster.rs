@@ -44,7 +44,9 @@ impl ClusterStatus {
     /// The node that orders the writes, if it and a majority answer.
     #[must_use]
     pub fn leader(&self) -> Option<&MemberStatus> {
-        self.nodes.iter().find(|node| node.role == MemberRole::Leader && node.takes_part() && self.has_majority())
+        self.nodes.iter().find(|node| {
+            node.role == MemberRole::Leader && node.takes_part() && self.has_majority()
+        })
     }
 
     #[must_use]
@@ -72,14 +74,20 @@ impl ClusterStatus {
             _ if !self.has_majority() => Some("no leader: a majority of the nodes does not answer"),
             _ if self.leader().is_none() => Some("no leader: the nodes elect one"),
             1 => None,
-            _ => Some("a change of members is under way, and needs a majority of the old and of the new ones"),
+            _ => Some(
+                "a change of members is under way, and needs a majority of the old and of the new ones",
+            ),
         }
     }
 
     /// By how many the voters of a kind exceed a majority, in the set with the fewest; `None` where they are none.
     fn beyond_majority(&self, counts: impl Fn(&MemberStatus) -> bool) -> Option<usize> {
         let beyond = self.voter_sets.iter().map(|voters| {
-            self.nodes.iter().filter(|node| voters.contains(&node.id) && counts(node)).count().checked_sub(voters.len() / 2 + 1)
+            self.nodes
+                .iter()
+                .filter(|node| voters.contains(&node.id) && counts(node))
+                .count()
+                .checked_sub(voters.len() / 2 + 1)
         });
         beyond.min().flatten()
     }
@@ -108,7 +116,16 @@ impl MemberStatus {
     /// A node that has not answered yet.
     #[must_use]
     pub const fn unanswered(id: u64, url: String, role: MemberRole) -> Self {
-        Self { id, url, role, lag: None, last_contact: None, state: None, problem: None, is_excluded: false }
+        Self {
+            id,
+            url,
+            role,
+            lag: None,
+            last_contact: None,
+            state: None,
+            problem: None,
+            is_excluded: false,
+        }
     }
 
     #[must_use]

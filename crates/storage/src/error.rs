@@ -74,7 +74,11 @@ impl Reason {
 
     /// The error of a write that may have been applied.
     pub fn outcome_unknown(self, cause: impl ToString) -> StoreError {
-        StoreError::Unknown(Refusal { class: RefusalClass::OutcomeUnknown, cause: Some(cause.to_string().into()), ..self.into() })
+        StoreError::Unknown(Refusal {
+            class: RefusalClass::OutcomeUnknown,
+            cause: Some(cause.to_string().into()),
+            ..self.into()
+        })
     }
 }
 
@@ -93,10 +97,14 @@ impl From<Shortage> for StoreError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Shortage {
     /// Free space is below the floor. Deletes are still taken.
-    #[error("free disk space is below {floor_bytes} bytes; delete keys or make room on the disk. Deletes are still taken")]
+    #[error(
+        "free disk space is below {floor_bytes} bytes; delete keys or make room on the disk. Deletes are still taken"
+    )]
     Space { floor_bytes: u64 },
     /// The file system can hardly hold another file. Deletes are still taken.
-    #[error("the file system has {free} free inodes left; remove small files from it. Deletes are still taken")]
+    #[error(
+        "the file system has {free} free inodes left; remove small files from it. Deletes are still taken"
+    )]
     Inodes {
         /// How many files can still be made.
         free: u64,
@@ -140,7 +148,11 @@ pub enum EngineError {
 impl From<std::io::Error> for EngineError {
     fn from(error: std::io::Error) -> Self {
         // Bytes that were read and are wrong; any other error tells nothing of them.
-        if error.kind() == std::io::ErrorKind::InvalidData { Self::Damaged(error.to_string()) } else { Self::Read(error.to_string()) }
+        if error.kind() == std::io::ErrorKind::InvalidData {
+            Self::Damaged(error.to_string())
+        } else {
+            Self::Read(error.to_string())
+        }
     }
 }
 
@@ -169,29 +181,43 @@ impl From<EngineError> for StoreError {
 /// A store can't be opened. Nothing was changed on disk.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("the data directory {0} is in use by another process; stop it, or choose another with --data-dir")]
+    #[error(
+        "the data directory {0} is in use by another process; stop it, or choose another with --data-dir"
+    )]
     InUse(PathBuf),
     /// The directory can't be made or written.
     #[error("the data directory {path} can't be used: {reason}; choose another with --data-dir")]
     Unusable { path: PathBuf, reason: String },
     /// The system does not let this process use a file. The data may well be sound.
-    #[error("{file} can't be used: it belongs to {owner}, and this runs as {user}. No damage was found; {cure}")]
+    #[error(
+        "{file} can't be used: it belongs to {owner}, and this runs as {user}. No damage was found; {cure}"
+    )]
     NotPermitted { file: PathBuf, owner: String, user: String, cure: String },
-    #[error("{0} holds files, but not a kvstore data directory; choose an empty or a new directory with --data-dir")]
+    #[error(
+        "{0} holds files, but not a kvstore data directory; choose an empty or a new directory with --data-dir"
+    )]
     NotOurs(PathBuf),
     #[error("{0} holds data already; choose an empty or a new directory with --data-dir")]
     HoldsData(PathBuf),
-    #[error("the data directory {path} has format {found}; this version reads up to {known}: use a newer kvstore")]
+    #[error(
+        "the data directory {path} has format {found}; this version reads up to {known}: use a newer kvstore"
+    )]
     Newer { path: PathBuf, found: u32, known: u32 },
-    #[error("the disk has no room for a start: {0}. Nothing is lost; make room on it, or raise the quota, and start again")]
+    #[error(
+        "the disk has no room for a start: {0}. Nothing is lost; make room on it, or raise the quota, and start again"
+    )]
     Full(String),
     /// The data is damaged in a way that must not be passed over.
-    #[error("the data is damaged: {0}; restore a backup, or move the directory aside to start empty")]
+    #[error(
+        "the data is damaged: {0}; restore a backup, or move the directory aside to start empty"
+    )]
     Damaged(String),
     /// What was stored may not all be there. The text says what is missing and what to do.
     #[error("{0}")]
     Incomplete(String),
-    #[error("the cache can't be used: {0}; correct REDIS_URL, or leave it out to serve without a cache")]
+    #[error(
+        "the cache can't be used: {0}; correct REDIS_URL, or leave it out to serve without a cache"
+    )]
     Cache(String),
     #[error("{0}")]
     Database(String),

@@ -22,8 +22,13 @@ mod store;
 mod store_state;
 
 pub use allowance::{Allowance, ValueShare, hold_entry, hold_for_patch};
-pub use archive::{ArchiveControl, ArchiveHealth, ArchiveRole, ArchiveSource, LogRecord, RecordId, RestorePoint, RestoreSink};
-pub use backing_store::{Agreement, BackingStore, Cover, FIRST_EPOCH, Fence, FenceNode, NodeId, Turn};
+pub use archive::{
+    ArchiveControl, ArchiveHealth, ArchiveRole, ArchiveSource, LogRecord, RecordId, RestorePoint,
+    RestoreSink,
+};
+pub use backing_store::{
+    Agreement, BackingStore, Cover, FIRST_EPOCH, Fence, FenceNode, NodeId, Turn,
+};
 pub use backup::{
     check_report::{CheckObserver, CheckProgress, Checked, Finding},
     checkpoint::Checkpoint,

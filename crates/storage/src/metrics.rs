@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use metrics::{Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
+use metrics::{
+    Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
+    gauge, histogram,
+};
 use parking_lot::Mutex;
 
 /// Handles that the committer's hot path uses: looked up once.
@@ -61,7 +64,11 @@ static COUNTED: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new())
 
 /// Publishes an engine's figures under `kvstore_<name>`: those named `_total` as counters, which go on where the engine is opened again
 /// and begins at 0.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "counts are whole, and below 2^53")]
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "counts are whole, and below 2^53"
+)]
 pub fn publish(stats: Vec<(&'static str, f64)>) {
     let mut counted = COUNTED.lock();
     for (name, value) in stats {
@@ -80,29 +87,47 @@ pub fn publish(stats: Vec<(&'static str, f64)>) {
 pub fn describe_metrics() {
     describe_gauge!("kvstore_committer_queue_batches", "Write batches waiting to be committed.");
     describe_histogram!("kvstore_committer_group_batches", "Write batches per commit group.");
-    describe_counter!("kvstore_committer_groups_total", "Commit groups, each written with one disk sync.");
+    describe_counter!(
+        "kvstore_committer_groups_total",
+        "Commit groups, each written with one disk sync."
+    );
     describe_counter!("kvstore_committer_batches_total", "Write batches in all commit groups.");
     describe_counter!("kvstore_reclaimed_entries_total", "Expired entries removed from storage.");
-    describe_gauge!("kvstore_clock_ahead_seconds", "How far the store clock is ahead of the system clock. Negative if it is behind.");
+    describe_gauge!(
+        "kvstore_clock_ahead_seconds",
+        "How far the store clock is ahead of the system clock. Negative if it is behind."
+    );
     describe_counter!("kvstore_entry_cache_hits_total", "Reads served from the entry cache.");
     describe_counter!("kvstore_entry_cache_misses_total", "Reads that missed the entry cache.");
     describe_gauge!("kvstore_entry_cache_bytes", "Size of the entry cache.");
-    describe_gauge!("kvstore_idempotency_bytes", "Size of the idempotency records. The oldest are evicted at 1 GiB.");
+    describe_gauge!(
+        "kvstore_idempotency_bytes",
+        "Size of the idempotency records. The oldest are evicted at 1 GiB."
+    );
     describe_gauge!("kvstore_applied_revision", "Revision of the last applied write.");
-    describe_gauge!("kvstore_disk_free_bytes", "Free space on the file system of the data directory.");
+    describe_gauge!(
+        "kvstore_disk_free_bytes",
+        "Free space on the file system of the data directory."
+    );
     describe_gauge!(
         "kvstore_changes_kept_seconds",
         "How long a change feed client can be disconnected without missing changes, as a lower bound."
     );
     describe_gauge!("kvstore_engine_memtable_bytes", "Size of the RocksDB write buffers.");
     describe_gauge!("kvstore_engine_table_files_bytes", "Size of the SST files on disk.");
-    describe_gauge!("kvstore_engine_table_readers_bytes", "Estimated memory that open SST files use outside the block cache.");
+    describe_gauge!(
+        "kvstore_engine_table_readers_bytes",
+        "Estimated memory that open SST files use outside the block cache."
+    );
     describe_gauge!("kvstore_engine_block_cache_bytes", "Size of the block cache.");
     describe_gauge!(
         "kvstore_engine_block_cache_pinned_bytes",
         "Pinned part of the block cache. It includes the top-level index and filter of each open SST file, so it grows with the data."
     );
-    describe_gauge!("kvstore_engine_pending_compaction_bytes", "Estimated bytes that compaction still has to rewrite.");
+    describe_gauge!(
+        "kvstore_engine_pending_compaction_bytes",
+        "Estimated bytes that compaction still has to rewrite."
+    );
     describe_gauge!("kvstore_engine_running_compactions", "Compactions in progress.");
     describe_gauge!("kvstore_engine_running_flushes", "Flushes in progress.");
     describe_counter!(
@@ -114,14 +139,26 @@ pub fn describe_metrics() {
     describe_counter!("kvstore_engine_flush_bytes_total", "Bytes written by flushes.");
     describe_counter!("kvstore_engine_wal_bytes_total", "Bytes written to the write-ahead log.");
     describe_counter!("kvstore_engine_wal_syncs_total", "Syncs of the write-ahead log.");
-    describe_gauge!("kvstore_engine_wal_size_bytes", "Size of the write-ahead log, including the part retained for the change feed.");
-    describe_counter!("kvstore_engine_stall_seconds_total", "Time that writes waited for compaction, in whole seconds.");
-    describe_counter!("kvstore_engine_stall_microseconds_total", "Time that writes waited for compaction, in microseconds.");
+    describe_gauge!(
+        "kvstore_engine_wal_size_bytes",
+        "Size of the write-ahead log, including the part retained for the change feed."
+    );
+    describe_counter!(
+        "kvstore_engine_stall_seconds_total",
+        "Time that writes waited for compaction, in whole seconds."
+    );
+    describe_counter!(
+        "kvstore_engine_stall_microseconds_total",
+        "Time that writes waited for compaction, in microseconds."
+    );
     describe_gauge!(
         "kvstore_engine_delayed_write_bytes_per_second",
         "Rate to which RocksDB throttles writes, or 0 if it is not throttling."
     );
-    describe_gauge!("kvstore_engine_write_stopped", "1 while RocksDB has stopped accepting writes.");
+    describe_gauge!(
+        "kvstore_engine_write_stopped",
+        "1 while RocksDB has stopped accepting writes."
+    );
     describe_gauge!("kvstore_engine_background_errors", "Errors during flushes and compactions.");
     describe_gauge!(
         "kvstore_cache_state",
@@ -135,9 +172,24 @@ pub fn describe_metrics() {
         "kvstore_cache_fills_refused_total",
         "Entries not cached because a write was in progress, another reader was first, or Redis was full."
     );
-    describe_counter!("kvstore_cache_errors_total", "Redis errors, including failed connections and unusable cached entries.");
-    describe_gauge!("kvstore_cache_epoch", "Epoch of the fence that invalidates the whole cache. Each outage increases it by two.");
-    describe_counter!("kvstore_cache_closings_total", "Times that this node suspended caching for all nodes.");
-    describe_counter!("kvstore_cache_compared_total", "Cache hits that were verified against the database.");
-    describe_counter!("kvstore_cache_mismatches_total", "Cache hits that differed from the database. Any value above 0 indicates a bug.");
+    describe_counter!(
+        "kvstore_cache_errors_total",
+        "Redis errors, including failed connections and unusable cached entries."
+    );
+    describe_gauge!(
+        "kvstore_cache_epoch",
+        "Epoch of the fence that invalidates the whole cache. Each outage increases it by two."
+    );
+    describe_counter!(
+        "kvstore_cache_closings_total",
+        "Times that this node suspended caching for all nodes."
+    );
+    describe_counter!(
+        "kvstore_cache_compared_total",
+        "Cache hits that were verified against the database."
+    );
+    describe_counter!(
+        "kvstore_cache_mismatches_total",
+        "Cache hits that differed from the database. Any value above 0 indicates a bug."
+    );
 }

@@ -23,7 +23,11 @@ pub enum Purpose {
 
 /// Refuses a directory of which this process may not use a part. `names`: what is looked at in it, with all below; what is not there is
 /// not looked at.
-pub fn check(root: &Path, names: impl IntoIterator<Item = impl AsRef<Path>>, purpose: Purpose) -> Result<(), OpenError> {
+pub fn check(
+    root: &Path,
+    names: impl IntoIterator<Item = impl AsRef<Path>>,
+    purpose: Purpose,
+) -> Result<(), OpenError> {
     if fs::metadata(root).is_err() {
         // Whoever makes or opens it tells why.
         return Ok(());
@@ -73,9 +77,15 @@ fn give(dir: &Path, owner: &fs::Metadata) -> io::Result<()> {
 
 /// What to say of a file or directory that the system does not let this process use.
 pub fn refusal(root: &Path, file: PathBuf) -> OpenError {
-    let (owner, user) = (fs::metadata(&file).map_or(0, |metadata| metadata.uid()), geteuid().as_raw());
+    let (owner, user) =
+        (fs::metadata(&file).map_or(0, |metadata| metadata.uid()), geteuid().as_raw());
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    OpenError::NotPermitted { file, owner: name(&users, owner), user: name(&users, user), cure: cure(&users, root, owner, user) }
+    OpenError::NotPermitted {
+        file,
+        owner: name(&users, owner),
+        user: name(&users, user),
+        cure: cure(&users, root, owner, user),
+    }
 }
 
 /// The command that gives the files to the one who needs them. Nobody is advised to serve as root.

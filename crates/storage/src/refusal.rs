@@ -201,7 +201,9 @@ impl Refusal {
     pub fn detail(&self) -> String {
         let public = Self { cause: None, ..self.clone() };
         match self.class {
-            RefusalClass::RateLimited | RefusalClass::Overloaded => format!("{public}; try again later"),
+            RefusalClass::RateLimited | RefusalClass::Overloaded => {
+                format!("{public}; try again later")
+            }
             RefusalClass::Unavailable => public.to_string(),
             RefusalClass::NoSpace => self.to_string(),
             RefusalClass::OutcomeUnknown => format!(

@@ -5,15 +5,19 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_types::{
-    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
-    Revision, Timestamp, WriteBatch,
+    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
+    RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
 
-use crate::{ArchiveSource, ClusterStatus, MembershipChange, StoreState, backup::checkpoint::Checkpoint, budget::Held, error::StoreError};
+use crate::{
+    ArchiveSource, ClusterStatus, MembershipChange, StoreState, backup::checkpoint::Checkpoint,
+    budget::Held, error::StoreError,
+};
 
 /// Where another system keeps the data, it tells of changes too.
-pub const NO_CHANGES: StoreError =
-    StoreError::NotSupported("only the embedded store tells of changes; PostgreSQL has LISTEN and logical replication");
+pub const NO_CHANGES: StoreError = StoreError::NotSupported(
+    "only the embedded store tells of changes; PostgreSQL has LISTEN and logical replication",
+);
 
 /// Takes the value of a key, or its absence, and says whether it wants the next one.
 pub type ShowValue<'a> = dyn FnMut(Option<&Bytes>) -> bool + Send + 'a;
@@ -24,17 +28,31 @@ pub type ShowValue<'a> = dyn FnMut(Option<&Bytes>) -> bool + Send + 'a;
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
     /// Reads one key. A value over 4 KiB holds its own share of the budget, except the access document.
-    async fn read(&self, key: &Key, projection: Projection, consistency: Consistency) -> Result<Option<Entry>, StoreError>;
+    async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> Result<Option<Entry>, StoreError>;
 
     /// Reads many keys from one snapshot, in their order.
-    async fn read_many(&self, keys: &[Key], consistency: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError>;
+    async fn read_many(
+        &self,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<Held<Vec<Option<Entry>>>, StoreError>;
 
     /// Reads keys in their order, each at a moment no earlier than the one before, and shows each value until `show` says `false`. It may
     /// end early, after one key at least. A store with an entry cache copies nothing but what `show` does.
     ///
     /// # Errors
     /// See [`StoreError`]. It is about the first key that was not shown.
-    async fn read_each(&self, keys: &[&str], consistency: Consistency, show: &mut ShowValue<'_>) -> Result<(), StoreError> {
+    async fn read_each(
+        &self,
+        keys: &[&str],
+        consistency: Consistency,
+        show: &mut ShowValue<'_>,
+    ) -> Result<(), StoreError> {
         let keys: Vec<Key> = keys.iter().map_while(|key| Key::new(key).ok()).collect();
         let Some(first) = keys.first() else {
             show(None);
@@ -43,9 +61,17 @@ pub trait Store: Send + Sync + 'static {
         if keys.len() > 1
             && let Ok(entries) = self.read_many(&keys, consistency).await
         {
-            let _ = entries.value.iter().all(|entry| show(entry.as_ref().and_then(|entry| entry.value.as_ref())));
+            let _ = entries
+                .value
+                .iter()
+                .all(|entry| show(entry.as_ref().and_then(|entry| entry.value.as_ref())));
         } else {
-            show(self.read(first, Projection::Full, consistency).await?.and_then(|entry| entry.value).as_ref());
+            show(
+                self.read(first, Projection::Full, consistency)
+                    .await?
+                    .and_then(|entry| entry.value)
+                    .as_ref(),
+            );
         }
         Ok(())
     }
@@ -56,7 +82,11 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// Reads one page.
-    async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError>;
+    async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Held<Page>, StoreError>;
 
     /// Applies a batch, and answers once its outcome is durable. Dropping the future withdraws a batch that is still waiting;
     /// one that was taken goes on.
@@ -95,7 +125,11 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`StoreError::Purged`] where they are not kept any more, or the place is another store's; [`StoreError::NotSupported`].
-    async fn read_changes(&self, _query: FeedQuery, _wait: Duration) -> Result<Held<FeedPage>, StoreError> {
+    async fn read_changes(
+        &self,
+        _query: FeedQuery,
+        _wait: Duration,
+    ) -> Result<Held<FeedPage>, StoreError> {
         Err(NO_CHANGES)
     }
 

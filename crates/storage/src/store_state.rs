@@ -30,7 +30,10 @@ impl StoreState {
     /// Whether it reads. Whoever asks it for a write is told whether it takes that.
     #[must_use]
     pub const fn reads(self) -> bool {
-        matches!(self, Self::Ready | Self::DiskFull | Self::Stalled | Self::Damaged | Self::ReadOnly)
+        matches!(
+            self,
+            Self::Ready | Self::DiskFull | Self::Stalled | Self::Damaged | Self::ReadOnly
+        )
     }
 
     /// The state of this name.

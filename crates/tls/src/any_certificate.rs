@@ -56,12 +56,25 @@ impl ServerCertVerifier for AnyCertificate {
     ) -> Result<HandshakeSignatureValid, Error> {
         let key = key(certificate)?;
         let kind = key.algorithm.to_der().map_err(|_| CertificateError::BadEncoding)?;
-        let known = self.0.signature_verification_algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+        let known = self
+            .0
+            .signature_verification_algorithms
+            .mapping
+            .iter()
+            .filter(|(scheme, _)| *scheme == signed.scheme);
         // Its identifier is what a DER sequence holds, without the two bytes of its head.
-        let fitting = known.flat_map(|(_, algorithms)| *algorithms).find(|one| kind.get(2..) == Some(one.public_key_alg_id().as_ref()));
-        let is_valid =
-            fitting.is_some_and(|one| one.verify_signature(key.subject_public_key.raw_bytes(), message, signed.signature()).is_ok());
-        if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
+        let fitting = known
+            .flat_map(|(_, algorithms)| *algorithms)
+            .find(|one| kind.get(2..) == Some(one.public_key_alg_id().as_ref()));
+        let is_valid = fitting.is_some_and(|one| {
+            one.verify_signature(key.subject_public_key.raw_bytes(), message, signed.signature())
+                .is_ok()
+        });
+        if is_valid {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
+        }
     }
 
     fn verify_tls13_signature(
@@ -70,8 +83,15 @@ impl ServerCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = SubjectPublicKeyInfoDer::from(key(certificate)?.to_der().map_err(|_| CertificateError::BadEncoding)?);
-        verify_tls13_signature_with_raw_key(message, &key, signed, &self.0.signature_verification_algorithms)
+        let key = SubjectPublicKeyInfoDer::from(
+            key(certificate)?.to_der().map_err(|_| CertificateError::BadEncoding)?,
+        );
+        verify_tls13_signature_with_raw_key(
+            message,
+            &key,
+            signed,
+            &self.0.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

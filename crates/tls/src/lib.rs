@@ -54,10 +54,15 @@ pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
 
 fn certificates_of_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let pem = read_pem(path).map_err(|error| unusable(path, &error))?;
-    CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(|error| unusable(path, &error))
+    CertificateDer::pem_slice_iter(&pem)
+        .collect::<Result<_, _>>()
+        .map_err(|error| unusable(path, &error))
 }
 
-fn roots_of(certificates: &[CertificateDer<'static>], path: &Path) -> Result<RootCertStore, String> {
+fn roots_of(
+    certificates: &[CertificateDer<'static>],
+    path: &Path,
+) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
         roots.add(certificate.clone()).map_err(|error| unusable(path, &error))?;
@@ -111,29 +116,48 @@ pub fn fault<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
 #[must_use]
 pub fn told(fault: &rustls::Error, server: &str, roots: &str) -> String {
     match fault {
-        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            format!("the certificate of {server} is of no authority that is trusted here; give the authority's certificate as {roots}")
+        rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        ) => {
+            format!(
+                "the certificate of {server} is of no authority that is trusted here; give the authority's certificate as {roots}"
+            )
         }
-        rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }) if presented.is_empty() => {
-            format!("the certificate of {server} has no subjectAltName, the one place where names are looked for; make one that has")
+        rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+            presented,
+            ..
+        }) if presented.is_empty() => {
+            format!(
+                "the certificate of {server} has no subjectAltName, the one place where names are looked for; make one that has"
+            )
         }
-        rustls::Error::InvalidCertificate(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }) => {
-            format!("the certificate of {server} is for another name than the one that it is reached by")
+        rustls::Error::InvalidCertificate(
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+        ) => {
+            format!(
+                "the certificate of {server} is for another name than the one that it is reached by"
+            )
         }
-        rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
+        rustls::Error::InvalidCertificate(
+            CertificateError::Expired | CertificateError::ExpiredContext { .. },
+        ) => {
             format!("the certificate of {server} has expired")
         }
-        rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) => match &*cause.to_string() {
-            // The names of errors of webpki, which rustls passes on.
-            "UnsupportedCertVersion" => format!(
-                "the certificate of {server} is of X.509 version 1, which can't be checked; make one of version 3, as `openssl req -x509 -addext subjectAltName=DNS:name` does"
-            ),
-            "CaUsedAsEndEntity" => format!(
-                "the certificate of {server} says that it is an authority's (CA:TRUE); make it with `-addext basicConstraints=critical,CA:FALSE`"
-            ),
-            other => format!("the certificate of {server} is refused: {other}"),
-        },
-        rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => format!("{server} speaks no TLS there"),
+        rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) => {
+            match &*cause.to_string() {
+                // The names of errors of webpki, which rustls passes on.
+                "UnsupportedCertVersion" => format!(
+                    "the certificate of {server} is of X.509 version 1, which can't be checked; make one of version 3, as `openssl req -x509 -addext subjectAltName=DNS:name` does"
+                ),
+                "CaUsedAsEndEntity" => format!(
+                    "the certificate of {server} says that it is an authority's (CA:TRUE); make it with `-addext basicConstraints=critical,CA:FALSE`"
+                ),
+                other => format!("the certificate of {server} is refused: {other}"),
+            }
+        }
+        rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            format!("{server} speaks no TLS there")
+        }
         fault => format!("TLS with {server} fails: {fault}"),
     }
 }

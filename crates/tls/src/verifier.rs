@@ -39,7 +39,8 @@ pub enum Trust<'a> {
 /// # Errors
 /// One sentence: the trusted certificates can't be used.
 pub fn client_config(trust: Trust<'_>) -> Result<ClientConfig, String> {
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder =
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
     Ok(builder.dangerous().with_custom_certificate_verifier(verifier(trust)?).with_no_client_auth())
 }
@@ -49,7 +50,8 @@ pub fn client_config(trust: Trust<'_>) -> Result<ClientConfig, String> {
 /// # Errors
 /// One sentence.
 pub fn config_without_authorities() -> Result<ClientConfig, String> {
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder =
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
     Ok(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
 }
@@ -66,13 +68,17 @@ pub fn verifier(trust: Trust<'_>) -> Result<Arc<dyn ServerCertVerifier>, String>
             let mut roots = roots_of(&trusted, path)?;
             if matches!(trust, Trust::SystemAndFile(_)) {
                 // A machine that trusts no authority still has the file.
-                roots.roots.extend(roots_of_system().map(|system| system.roots).unwrap_or_default());
+                roots
+                    .roots
+                    .extend(roots_of_system().map(|system| system.roots).unwrap_or_default());
             }
             (trusted, roots)
         }
     };
-    let by_authority = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
-    let by_authority = by_authority.map_err(|error| format!("the trusted certificates can't be used: {error}"))?;
+    let by_authority =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+    let by_authority =
+        by_authority.map_err(|error| format!("the trusted certificates can't be used: {error}"))?;
     Ok(with_policy(Verifier { by_authority, trusted }))
 }
 
@@ -91,19 +97,24 @@ impl CertificatePolicy for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let refused = match self.by_authority.verify_server_cert(certificate, chain, name, ocsp, now) {
-            Err(Error::InvalidCertificate(refused)) => refused,
-            verified => return verified,
-        };
+        let refused =
+            match self.by_authority.verify_server_cert(certificate, chain, name, ocsp, now) {
+                Err(Error::InvalidCertificate(refused)) => refused,
+                verified => return verified,
+            };
         // Times are looked at first, and the name last.
         match refused {
-            CertificateError::UnknownIssuer | CertificateError::Other(_) | CertificateError::NotValidForNameContext { .. }
+            CertificateError::UnknownIssuer
+            | CertificateError::Other(_)
+            | CertificateError::NotValidForNameContext { .. }
                 if self.trusted.contains(certificate) =>
             {
                 is_named(certificate, name)
             }
             // That it is an authority's matters less than that nobody trusts it.
-            CertificateError::Other(error) if format!("{error:?}").contains("CaUsedAsEndEntity") => {
+            CertificateError::Other(error)
+                if format!("{error:?}").contains("CaUsedAsEndEntity") =>
+            {
                 Err(CertificateError::UnknownIssuer.into())
             }
             refused => Err(refused.into()),
@@ -112,14 +123,24 @@ impl CertificatePolicy for Verifier {
 }
 
 /// Whether a certificate is for this name: by its alternative names or, where it has none, by the common name of its subject.
-fn is_named(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<ServerCertVerified, Error> {
+fn is_named(
+    certificate: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+) -> Result<ServerCertVerified, Error> {
     match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
-        Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { expected, presented })) if presented.is_empty() => {
-            match common_name(certificate) {
-                Some(common) if common.eq_ignore_ascii_case(&name.to_str()) => Ok(ServerCertVerified::assertion()),
-                common => Err(CertificateError::NotValidForNameContext { expected, presented: common.into_iter().collect() }.into()),
+        Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        })) if presented.is_empty() => match common_name(certificate) {
+            Some(common) if common.eq_ignore_ascii_case(&name.to_str()) => {
+                Ok(ServerCertVerified::assertion())
             }
-        }
+            common => Err(CertificateError::NotValidForNameContext {
+                expected,
+                presented: common.into_iter().collect(),
+            }
+            .into()),
+        },
         named => named.map(|()| ServerCertVerified::assertion()),
     }
 }
@@ -138,16 +159,30 @@ mod tests {
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.not_after = date_time_ymd(ends_in, 1, 1);
-        let certificate = parameters.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate");
+        let certificate =
+            parameters.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate");
         let folder = TempDir::new().expect("a folder");
         std::fs::write(folder.path().join("cert.pem"), certificate.pem()).expect("a file");
         (certificate.der().clone(), folder)
     }
 
-    fn verified(certificate: &CertificateDer<'_>, trusted: &TempDir, name: &str) -> Result<(), CertificateError> {
+    fn verified(
+        certificate: &CertificateDer<'_>,
+        trusted: &TempDir,
+        name: &str,
+    ) -> Result<(), CertificateError> {
         let name = ServerName::try_from(name).expect("a name");
-        for trust in [Trust::File(&trusted.path().join("cert.pem")), Trust::SystemAndFile(&trusted.path().join("cert.pem"))] {
-            match verifier(trust).expect("certificates").verify_server_cert(certificate, &[], &name, &[], UnixTime::now()) {
+        for trust in [
+            Trust::File(&trusted.path().join("cert.pem")),
+            Trust::SystemAndFile(&trusted.path().join("cert.pem")),
+        ] {
+            match verifier(trust).expect("certificates").verify_server_cert(
+                certificate,
+                &[],
+                &name,
+                &[],
+                UnixTime::now(),
+            ) {
                 Ok(_) => {}
                 Err(Error::InvalidCertificate(refused)) => return Err(refused),
                 Err(other) => panic!("{other}"),
@@ -161,13 +196,25 @@ mod tests {
         let (certificate, file) = self_signed("kv.example.org", 4096);
         assert_eq!(verified(&certificate, &file, "KV.example.org"), Ok(()));
         for name in ["example.org", "a.kv.example.org", "127.0.0.1"] {
-            assert!(matches!(verified(&certificate, &file, name), Err(CertificateError::NotValidForNameContext { .. })), "{name}");
+            assert!(
+                matches!(
+                    verified(&certificate, &file, name),
+                    Err(CertificateError::NotValidForNameContext { .. })
+                ),
+                "{name}"
+            );
         }
         let (by_address, its_file) = self_signed("127.0.0.1", 4096);
         assert_eq!(verified(&by_address, &its_file, "127.0.0.1"), Ok(()));
         let (expired, its_file) = self_signed("kv.example.org", 2001);
-        assert!(matches!(verified(&expired, &its_file, "kv.example.org"), Err(CertificateError::ExpiredContext { .. })));
+        assert!(matches!(
+            verified(&expired, &its_file, "kv.example.org"),
+            Err(CertificateError::ExpiredContext { .. })
+        ));
         let (_, other_file) = self_signed("kv.example.org", 4096);
-        assert_eq!(verified(&certificate, &other_file, "kv.example.org"), Err(CertificateError::UnknownIssuer));
+        assert_eq!(
+            verified(&certificate, &other_file, "kv.example.org"),
+            Err(CertificateError::UnknownIssuer)
+        );
     }
 }

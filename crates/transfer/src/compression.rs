@@ -57,10 +57,16 @@ impl Compression {
     }
 
     /// The plain bytes of what is read.
-    pub(crate) fn reader(self, inner: Box<dyn BufRead + Send>) -> io::Result<Box<dyn BufRead + Send>> {
+    pub(crate) fn reader(
+        self,
+        inner: Box<dyn BufRead + Send>,
+    ) -> io::Result<Box<dyn BufRead + Send>> {
         Ok(match self {
             Self::None => inner,
-            Self::Gzip => Box::new(BufReader::with_capacity(CHUNK_BYTES, GzipReader(MultiGzDecoder::new(inner)))),
+            Self::Gzip => Box::new(BufReader::with_capacity(
+                CHUNK_BYTES,
+                GzipReader(MultiGzDecoder::new(inner)),
+            )),
             Self::Zstd => Box::new(BufReader::with_capacity(CHUNK_BYTES, ZstdReader::new(inner)?)),
         })
     }
@@ -76,7 +82,9 @@ impl Compression {
             }
             Self::Zstd => {
                 let mut context = CCtx::create();
-                context.set_parameter(CParameter::CompressionLevel(ZSTD_LEVEL)).map_err(zstd_error)?;
+                context
+                    .set_parameter(CParameter::CompressionLevel(ZSTD_LEVEL))
+                    .map_err(zstd_error)?;
                 context.set_parameter(CParameter::ChecksumFlag(true)).map_err(zstd_error)?;
                 let mut packed = Vec::with_capacity(zstd_safe::compress_bound(bytes.len()));
                 context.compress2(&mut packed, bytes).map_err(zstd_error)?;
@@ -122,7 +130,8 @@ impl<R: BufRead> Read for ZstdReader<R> {
             }
             let mut source = InBuffer::around(input);
             let mut target = OutBuffer::around(out);
-            let left = self.context.decompress_stream(&mut target, &mut source).map_err(zstd_error)?;
+            let left =
+                self.context.decompress_stream(&mut target, &mut source).map_err(zstd_error)?;
             let (read, written) = (source.pos(), target.pos());
             self.inner.consume(read);
             // 0 means that a frame ended here, and all of it was given out.
@@ -138,12 +147,16 @@ impl<R: BufRead> Read for ZstdReader<R> {
 }
 
 fn cut_off(kind: &str) -> io::Error {
-    let text = format!("its {kind} data ends in the middle: the file is cut off; make or fetch it again");
+    let text =
+        format!("its {kind} data ends in the middle: the file is cut off; make or fetch it again");
     io::Error::new(io::ErrorKind::UnexpectedEof, text)
 }
 
 fn damaged(kind: &str, why: &impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("its {kind} data is damaged ({why}); make or fetch it again"))
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("its {kind} data is damaged ({why}); make or fetch it again"),
+    )
 }
 
 fn zstd_error(code: usize) -> io::Error {
@@ -166,10 +179,15 @@ mod tests {
 
     #[test]
     fn what_was_packed_comes_back_and_frames_follow_each_other() {
-        let bytes: Vec<u8> = (0..1_000_000_u32).map(|at| (at.wrapping_mul(at) >> 7) as u8).collect();
+        let bytes: Vec<u8> =
+            (0..1_000_000_u32).map(|at| (at.wrapping_mul(at) >> 7) as u8).collect();
         for how in [Compression::None, Compression::Gzip, Compression::Zstd] {
             let twice = [packed(how, &bytes), packed(how, b""), packed(how, b"end")].concat();
-            assert_eq!(unpacked(how, &twice).expect("whole"), [&bytes[..], b"end"].concat(), "{how:?}");
+            assert_eq!(
+                unpacked(how, &twice).expect("whole"),
+                [&bytes[..], b"end"].concat(),
+                "{how:?}"
+            );
         }
     }
 
@@ -181,12 +199,18 @@ mod tests {
             assert_eq!(Compression::of_bytes(&whole), how);
             for end in [1, 10, whole.len() / 2, whole.len() - 1] {
                 let error = unpacked(how, &whole[..end]).expect_err("it is cut off");
-                assert!(error.to_string().contains("ends in the middle"), "{how:?} cut to {end} said {error}");
+                assert!(
+                    error.to_string().contains("ends in the middle"),
+                    "{how:?} cut to {end} said {error}"
+                );
             }
             let mut flipped = whole.clone();
             flipped[whole.len() / 2] ^= 0x55;
             let error = unpacked(how, &flipped).expect_err("it is damaged");
-            assert!(error.to_string().contains("damaged") || error.to_string().contains("middle"), "{how:?} said {error}");
+            assert!(
+                error.to_string().contains("damaged") || error.to_string().contains("middle"),
+                "{how:?} said {error}"
+            );
         }
     }
 }

@@ -72,7 +72,10 @@ mod tests {
         assert_eq!(escape(b"\xff\\"), "\\xff\\\\");
         assert_eq!(escape("\u{202e}é".as_bytes()), "\\u{202e}é");
         assert_eq!(escape_lines(b"a\n\tb\r"), "a\n\tb\\r");
-        assert_eq!(escape_for_terminal("a\u{9b}31m\\n\n\tb\u{202e}\u{7f}"), "a\\u{9b}31m\\n\n\tb\\u{202e}\\u{7f}");
+        assert_eq!(
+            escape_for_terminal("a\u{9b}31m\\n\n\tb\u{202e}\u{7f}"),
+            "a\\u{9b}31m\\n\n\tb\\u{202e}\\u{7f}"
+        );
     }
 
     #[test]
@@ -81,7 +84,12 @@ mod tests {
         let document = serde_json::to_string_pretty(&[stored]).expect("JSON");
         let shown = escape_json(&document);
         assert!(shown.contains("\\u007f\\u0085\\u009b31m\\u061c\\u202e\\udb40\\udc41"), "{shown}");
-        assert!(!shown.chars().any(|character| is_mark(character) || (character.is_control() && character != '\n')), "{shown:?}");
+        assert!(
+            !shown.chars().any(
+                |character| is_mark(character) || (character.is_control() && character != '\n')
+            ),
+            "{shown:?}"
+        );
         assert_eq!(serde_json::from_str::<[String; 1]>(&shown).expect("JSON"), [stored]);
     }
 }

@@ -9,5 +9,8 @@ pub fn cant_read(path: &Path) -> String {
 
 /// A file can't be written.
 pub fn cant_write(path: &Path) -> String {
-    format!("can't write {}; name a file in a directory that is there and that you may write", path.display())
+    format!(
+        "can't write {}; name a file in a directory that is there and that you may write",
+        path.display()
+    )
 }

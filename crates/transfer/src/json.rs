@@ -47,7 +47,10 @@ impl<'de> Visitor<'de> for Members<'de> {
 
 /// An object of names and JSON texts.
 pub(crate) fn object<'a>(members: impl IntoIterator<Item = (&'a str, impl AsRef<str>)>) -> String {
-    let members: Vec<_> = members.into_iter().map(|(name, json)| format!("{}:{}", string(name), json.as_ref())).collect();
+    let members: Vec<_> = members
+        .into_iter()
+        .map(|(name, json)| format!("{}:{}", string(name), json.as_ref()))
+        .collect();
     format!("{{{}}}", members.join(","))
 }
 

@@ -24,7 +24,9 @@ pub use escape::{escape, escape_for_terminal, escape_json, escape_lines};
 pub use export::{Export, Exported, Format as ExportFormat, PassEnd, Place};
 pub use files::{cant_read, cant_write};
 pub use frontend::{Frontend, Messages, ProgressReporter, StopSignals};
-pub use import::{BatchError, Ending, Format as ImportFormat, Import, Imported, OpenedSource, RowOptions, Totals};
+pub use import::{
+    BatchError, Ending, Format as ImportFormat, Import, Imported, OpenedSource, RowOptions, Totals,
+};
 pub use limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
 pub use table::{Dialect, number::Decimal};
 pub use text_encoding::decode;

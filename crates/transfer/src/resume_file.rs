@@ -44,7 +44,12 @@ impl ResumeFile {
         let new = with_ending(&self.0, ".new");
         let saved = (|| {
             // It may tell keys, and where the server is.
-            let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+            let mut file = OpenOptions::new()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(&new)?;
             file.write_all(&serde_json::to_vec(state)?)?;
             file.sync_all()?;
             fs::rename(&new, &self.0)

@@ -33,8 +33,15 @@ struct OutageState {
 
 impl Outage {
     /// For a server that has answered before. Gives the client to use: it leaves all repeats to this.
-    pub(crate) fn new(client: Client, wait_for: Duration, teller: Arc<dyn Messages>) -> (Self, Client) {
-        (Self { inner: Arc::new(Inner { wait_for, teller, state: Mutex::default() }) }, client.with_retries(Retries::AtMost(0)))
+    pub(crate) fn new(
+        client: Client,
+        wait_for: Duration,
+        teller: Arc<dyn Messages>,
+    ) -> (Self, Client) {
+        (
+            Self { inner: Arc::new(Inner { wait_for, teller, state: Mutex::default() }) },
+            client.with_retries(Retries::AtMost(0)),
+        )
     }
 
     /// A request was answered.
@@ -53,13 +60,20 @@ impl Outage {
         }
         let mut state = self.inner.state.lock();
         let since = *state.since.get_or_insert_with(Instant::now);
-        let left = self.inner.wait_for.checked_sub(since.elapsed()).filter(|left| *left > error.retry_after().unwrap_or_default())?;
+        let left = self
+            .inner
+            .wait_for
+            .checked_sub(since.elapsed())
+            .filter(|left| *left > error.retry_after().unwrap_or_default())?;
         if error.status() == Some(429) {
             if !std::mem::replace(&mut state.is_limit_reported, true) {
                 self.inner.teller.say(&format!("{error}; going on more slowly"));
             }
         } else if !std::mem::replace(&mut state.is_reported, true) {
-            self.inner.teller.say(&format!("{error}; trying again for up to {} s", self.inner.wait_for.as_secs()));
+            self.inner.teller.say(&format!(
+                "{error}; trying again for up to {} s",
+                self.inner.wait_for.as_secs()
+            ));
         }
         Some(backoff.after(error).min(left))
     }

@@ -75,7 +75,8 @@ impl<R: BufRead> Utf8Reader<R> {
         (self.read, self.made) = (0, Vec::with_capacity(CHUNK_BYTES));
         while self.made.len() < CHUNK_BYTES {
             let Some(first) = self.next_unit(unit)? else { break };
-            let second = if (0xd800..0xdc00).contains(&first) { self.next_unit(unit)? } else { None };
+            let second =
+                if (0xd800..0xdc00).contains(&first) { self.next_unit(unit)? } else { None };
             for character in char::decode_utf16([Some(first), second].into_iter().flatten()) {
                 let character = character.map_err(|_| damaged())?;
                 self.made.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
@@ -142,7 +143,9 @@ mod tests {
     fn read(bytes: &[u8]) -> io::Result<String> {
         let mut text = String::new();
         // A buffer in which no character fits as a whole.
-        Utf8Reader::new(io::BufReader::with_capacity(3, bytes)).read_to_string(&mut text).map(|_| text)
+        Utf8Reader::new(io::BufReader::with_capacity(3, bytes))
+            .read_to_string(&mut text)
+            .map(|_| text)
     }
 
     #[test]
@@ -160,7 +163,11 @@ mod tests {
             utf_16_of(&marked, u16::to_be_bytes),
         ] {
             assert!(decode(&bytes).expect("text") == text, "{:?}", bytes.get(..4));
-            assert!(without_mark(read(&bytes).expect("text").as_bytes()) == text.as_bytes(), "{:?}", bytes.get(..4));
+            assert!(
+                without_mark(read(&bytes).expect("text").as_bytes()) == text.as_bytes(),
+                "{:?}",
+                bytes.get(..4)
+            );
         }
         assert_eq!(read(b"").expect("nothing"), "");
         assert_eq!(read(b"x").expect("a letter"), "x");
@@ -169,7 +176,10 @@ mod tests {
     #[test]
     fn damaged_utf_16_is_an_error_and_never_less_text() {
         for bytes in [&b"\xff\xfea\0b"[..], b"\xff\xfe\x00\xd8a\0", b"\xff\xfe\x00\xd8"] {
-            for error in [read(bytes).expect_err("it is damaged").to_string(), decode(bytes).expect_err("it is damaged").to_string()] {
+            for error in [
+                read(bytes).expect_err("it is damaged").to_string(),
+                decode(bytes).expect_err("it is damaged").to_string(),
+            ] {
                 assert!(error.contains("damaged UTF-16"), "{bytes:?} said {error}");
             }
         }

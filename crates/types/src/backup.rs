@@ -71,7 +71,13 @@ pub enum BackupFormatError {
 impl Manifest {
     /// The list of a backup of this store.
     #[must_use]
-    pub fn new(kvstore: &str, identity: &str, revision: Revision, stamp: Timestamp, files: Vec<BackupFile>) -> Self {
+    pub fn new(
+        kvstore: &str,
+        identity: &str,
+        revision: Revision,
+        stamp: Timestamp,
+        files: Vec<BackupFile>,
+    ) -> Self {
         Self {
             kind: KIND.into(),
             format: FORMAT,
@@ -121,7 +127,8 @@ impl Manifest {
             format: u32,
         }
         let other = |reason: String| BackupFormatError::NotABackup(reason);
-        let head: Head = serde_json::from_slice(bytes).map_err(|error| other(format!("{MANIFEST} can't be read ({error})")))?;
+        let head: Head = serde_json::from_slice(bytes)
+            .map_err(|error| other(format!("{MANIFEST} can't be read ({error})")))?;
         if head.kind != KIND {
             return Err(other(format!("{MANIFEST} says that it is {:?}", head.kind)));
         }
@@ -129,9 +136,13 @@ impl Manifest {
             return Err(BackupFormatError::Newer { found: head.format });
         }
         let damaged = |reason: String| BackupFormatError::Damaged(format!("{MANIFEST}: {reason}"));
-        let manifest: Self = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
+        let manifest: Self =
+            serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
         if manifest.files.len() > BACKUP_FILES_MAX {
-            return Err(damaged(format!("it lists {} files; the limit is {BACKUP_FILES_MAX}", manifest.files.len())));
+            return Err(damaged(format!(
+                "it lists {} files; the limit is {BACKUP_FILES_MAX}",
+                manifest.files.len()
+            )));
         }
         if !is_plain(&manifest.identity) {
             return Err(damaged(format!("{:?} is not the identity of a store", manifest.identity)));
@@ -221,9 +232,13 @@ impl Sums {
     /// # Errors
     /// A line is not a checksum and a name.
     pub fn parse(bytes: &[u8]) -> Result<Self, BackupFormatError> {
-        let damaged = |at: usize| BackupFormatError::Damaged(format!("line {at} of {SUMS} is not a checksum and a name"));
+        let damaged = |at: usize| {
+            BackupFormatError::Damaged(format!("line {at} of {SUMS} is not a checksum and a name"))
+        };
         let mut sums = Self::default();
-        for (at, line) in bytes.split(|byte| *byte == b'\n').enumerate().filter(|(_, line)| !line.is_empty()) {
+        for (at, line) in
+            bytes.split(|byte| *byte == b'\n').enumerate().filter(|(_, line)| !line.is_empty())
+        {
             let line = std::str::from_utf8(line).map_err(|_| damaged(at + 1))?;
             let (sum, path) = line.split_once("  ").ok_or_else(|| damaged(at + 1))?;
             sums.add(path, Checksum(blake3::Hash::from_hex(sum).map_err(|_| damaged(at + 1))?));
@@ -237,7 +252,8 @@ mod tests {
     use super::*;
 
     fn manifest(names: &[&str]) -> Manifest {
-        let files = names.iter().map(|name| BackupFile { name: (*name).into(), bytes: 3 }).collect();
+        let files =
+            names.iter().map(|name| BackupFile { name: (*name).into(), bytes: 3 }).collect();
         Manifest::new("0.1.0", "00ff", Revision(7), Timestamp::from_micros(8), files)
     }
 
@@ -257,8 +273,14 @@ mod tests {
         for other in ["", "{}", "[]", r#"{"kind": "a backup", "format": 1}"#] {
             assert!(matches!(refused(other), BackupFormatError::NotABackup(_)), "{other}");
         }
-        assert_eq!(refused(r#"{"kind": "kvstore-backup", "format": 2, "more": 1}"#), BackupFormatError::Newer { found: 2 });
-        assert!(matches!(refused(r#"{"kind": "kvstore-backup", "format": 1}"#), BackupFormatError::Damaged(_)));
+        assert_eq!(
+            refused(r#"{"kind": "kvstore-backup", "format": 2, "more": 1}"#),
+            BackupFormatError::Newer { found: 2 }
+        );
+        assert!(matches!(
+            refused(r#"{"kind": "kvstore-backup", "format": 1}"#),
+            BackupFormatError::Damaged(_)
+        ));
         for name in ["", "..", "../x", "/etc/passwd", "a/b", "a\\b", ".hidden", "a\u{0}"] {
             let text = String::from_utf8(manifest(&[name]).to_json()).expect("UTF-8");
             assert!(matches!(refused(&text), BackupFormatError::Damaged(_)), "{name:?} was taken");
@@ -278,7 +300,10 @@ mod tests {
         sums.add("db/000012.sst", summing.finish());
         let text = sums.to_text();
         // Of the text "abc", as the paper's reference implementation gives it.
-        assert_eq!(text, "6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85  db/000012.sst\n");
+        assert_eq!(
+            text,
+            "6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85  db/000012.sst\n"
+        );
         assert_eq!(Sums::parse(text.as_bytes()), Ok(sums));
         assert!(Sums::parse(b"6437  db/x\n").is_err() && Sums::parse(b"\xff\n").is_err());
     }

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 
 use crate::{
-    Edit, Expiry, Header, IdempotencyKey, Key, Patch, RequestHash, Revision, Timestamp, Ttl, Value, encoding::Writer,
-    limits::BATCH_ITEMS_MAX,
+    Edit, Expiry, Header, IdempotencyKey, Key, Patch, RequestHash, Revision, Timestamp, Ttl, Value,
+    encoding::Writer, limits::BATCH_ITEMS_MAX,
 };
 
 /// What must hold of a key for the batch to be applied. Decided where the write is ordered.
@@ -28,7 +28,8 @@ impl Condition {
             Self::Absent => current.is_none(),
             Self::Present => current.is_some(),
             Self::Revision(revision) => current.is_some_and(|header| header.revision == *revision),
-            Self::UnmodifiedSince(time) => current.is_none_or(|header| header.updated_at.whole_seconds() <= time.whole_seconds()),
+            Self::UnmodifiedSince(time) => current
+                .is_none_or(|header| header.updated_at.whole_seconds() <= time.whole_seconds()),
         }
     }
 }
@@ -249,7 +250,8 @@ impl WriteBatch {
     pub fn last_of_each(mut items: Vec<Item>) -> Result<Self, BatchError> {
         if items.len() > 1 {
             let mut seen = HashSet::with_capacity(items.len());
-            let mut is_last: Vec<bool> = items.iter().rev().map(|item| seen.insert(&item.key)).collect();
+            let mut is_last: Vec<bool> =
+                items.iter().rev().map(|item| seen.insert(&item.key)).collect();
             items.retain(|_| is_last.pop().unwrap_or_default());
         }
         match items.len() {
@@ -291,22 +293,39 @@ impl WriteBatch {
     /// Whether no item stores a value. Such a batch frees space, so a full disk does not refuse it.
     #[must_use]
     pub fn only_deletes(&self) -> bool {
-        !self.items.iter().any(|item| matches!(item.mutation, Mutation::Put { .. } | Mutation::Update { .. } | Mutation::Patch(_)))
+        !self.items.iter().any(|item| {
+            matches!(
+                item.mutation,
+                Mutation::Put { .. } | Mutation::Update { .. } | Mutation::Patch(_)
+            )
+        })
     }
 
     /// Whether each time to live in it is a duration of whole seconds.
     #[must_use]
     pub fn has_whole_seconds(&self) -> bool {
         self.items.iter().all(|item| match &item.mutation {
-            Mutation::Patch(Patch { edit: Edit::IncrementFor { initial_ttl, .. }, .. }) if !initial_ttl.is_whole_seconds() => false,
-            Mutation::Put { ttl, .. } | Mutation::Patch(Patch { expiry: Expiry::Set(ttl), .. }) => ttl.is_none_or(Ttl::is_whole_seconds),
+            Mutation::Patch(Patch { edit: Edit::IncrementFor { initial_ttl, .. }, .. })
+                if !initial_ttl.is_whole_seconds() =>
+            {
+                false
+            }
+            Mutation::Put { ttl, .. } | Mutation::Patch(Patch { expiry: Expiry::Set(ttl), .. }) => {
+                ttl.is_none_or(Ttl::is_whole_seconds)
+            }
             _ => true,
         })
     }
 
     /// The patches, each with its key.
     pub fn patches(&self) -> impl Iterator<Item = (&Key, &Patch)> {
-        self.items.iter().filter_map(|item| if let Mutation::Patch(patch) = &item.mutation { Some((&item.key, patch)) } else { None })
+        self.items.iter().filter_map(|item| {
+            if let Mutation::Patch(patch) = &item.mutation {
+                Some((&item.key, patch))
+            } else {
+                None
+            }
+        })
     }
 
     /// Bytes of its keys and values, with a fixed sum per item for what surrounds them.

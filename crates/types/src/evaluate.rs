@@ -2,8 +2,8 @@
 //! its arguments.
 
 use crate::{
-    Applied, FailedCondition, Header, IdempotencyRecord, Item, ItemOutcome, Key, Kind, Mutation, Outcome, RequestHash, Revision, Timestamp,
-    UnfitItem, Value, WriteBatch,
+    Applied, FailedCondition, Header, IdempotencyRecord, Item, ItemOutcome, Key, Kind, Mutation,
+    Outcome, RequestHash, Revision, Timestamp, UnfitItem, Value, WriteBatch,
 };
 
 /// A change to one key, to be made as part of an applied batch.
@@ -60,40 +60,48 @@ pub fn evaluate<'a, E>(
     if let (Some((_, hash)), Some(record)) = (batch.idempotency(), record)
         && record.is_live(stamp)
     {
-        return Ok(Evaluation::nothing(if record.hash == *hash || record.hash == RequestHash::without_types(batch.items()) {
-            Outcome::Applied(record.replay(batch))
-        } else {
-            Outcome::IdempotencyMismatch
-        }));
+        return Ok(Evaluation::nothing(
+            if record.hash == *hash || record.hash == RequestHash::without_types(batch.items()) {
+                Outcome::Applied(record.replay(batch))
+            } else {
+                Outcome::IdempotencyMismatch
+            },
+        ));
     }
     let failed = failed_conditions(batch, current, stamp);
     if !failed.is_empty() {
         return Ok(Evaluation::nothing(Outcome::ConditionFailed(failed)));
     }
-    let (mut items, mut changes) = (Vec::with_capacity(current.len()), Vec::with_capacity(current.len()));
+    let (mut items, mut changes) =
+        (Vec::with_capacity(current.len()), Vec::with_capacity(current.len()));
     let (mut values, mut unfit) = (Vec::new(), Vec::new());
     for (index, (item, stored)) in batch.items().iter().zip(current).enumerate() {
         let before = live(stored, stamp);
         let (value, expires_at) = match &item.mutation {
             Mutation::Put { value, ttl } => (value.clone(), ttl.map(|ttl| ttl.expires_at(stamp))),
-            Mutation::Update { value } => (value.clone(), before.and_then(|header| header.expires_at)),
-            Mutation::Patch(patch) => match patch.apply(before.map(|_| value(&item.key)).transpose()?) {
-                Ok(value) => {
-                    values.push((index, value.clone()));
-                    (value, patch.expires_at(stamp, before.as_ref()))
+            Mutation::Update { value } => {
+                (value.clone(), before.and_then(|header| header.expires_at))
+            }
+            Mutation::Patch(patch) => {
+                match patch.apply(before.map(|_| value(&item.key)).transpose()?) {
+                    Ok(value) => {
+                        values.push((index, value.clone()));
+                        (value, patch.expires_at(stamp, before.as_ref()))
+                    }
+                    Err(reason) => {
+                        unfit.push(UnfitItem { index, reason });
+                        continue;
+                    }
                 }
-                Err(reason) => {
-                    unfit.push(UnfitItem { index, reason });
-                    continue;
-                }
-            },
+            }
             Mutation::Delete if before.is_some() => {
                 items.push(ItemOutcome { kind: Kind::Deleted, header: None });
                 changes.push(Change { item, before: *stored, after: None });
                 continue;
             }
             Mutation::Delete | Mutation::Check => {
-                let kind = if item.mutation == Mutation::Check { Kind::Checked } else { Kind::Missing };
+                let kind =
+                    if item.mutation == Mutation::Check { Kind::Checked } else { Kind::Missing };
                 items.push(ItemOutcome { kind, header: None });
                 continue;
             }
@@ -106,7 +114,10 @@ pub fn evaluate<'a, E>(
             expires_at,
             value_len: value.len() as u64,
         };
-        items.push(ItemOutcome { kind: if before.is_some() { Kind::Updated } else { Kind::Created }, header: Some(header) });
+        items.push(ItemOutcome {
+            kind: if before.is_some() { Kind::Updated } else { Kind::Created },
+            header: Some(header),
+        });
         changes.push(Change { item, before: *stored, after: Some((header, value)) });
     }
     if !unfit.is_empty() {
@@ -125,12 +136,18 @@ fn live(stored: &Option<Header>, stamp: Timestamp) -> Option<Header> {
     stored.filter(|header| header.is_live(stamp))
 }
 
-fn failed_conditions(batch: &WriteBatch, current: &[Option<Header>], stamp: Timestamp) -> Vec<FailedCondition> {
+fn failed_conditions(
+    batch: &WriteBatch,
+    current: &[Option<Header>],
+    stamp: Timestamp,
+) -> Vec<FailedCondition> {
     let items = batch.items().iter().zip(current).enumerate();
     items
         .filter_map(|(index, (item, stored))| {
             let current = live(stored, stamp);
-            item.condition.is_some_and(|condition| !condition.holds(current.as_ref())).then_some(FailedCondition { index, current })
+            item.condition
+                .is_some_and(|condition| !condition.holds(current.as_ref()))
+                .then_some(FailedCondition { index, current })
         })
         .collect()
 }

@@ -69,12 +69,17 @@ impl FromStr for FeedCursor {
     fn from_str(text: &str) -> Result<Self, FeedCursorError> {
         let mut numbers = text.split('-').map(|number| {
             let is_hex = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_hexdigit());
-            if is_hex { u64::from_str_radix(number, 16).map_err(|_| FeedCursorError) } else { Err(FeedCursorError) }
+            if is_hex {
+                u64::from_str_radix(number, 16).map_err(|_| FeedCursorError)
+            } else {
+                Err(FeedCursorError)
+            }
         });
         let mut next = || numbers.next().unwrap_or(Err(FeedCursorError));
         let run = next()?;
         let store = u32::try_from(next()?).map_err(|_| FeedCursorError)?;
-        let cursor = Self { store, record: next()?, run, changes: next()?, place: (next()?, next()?) };
+        let cursor =
+            Self { store, record: next()?, run, changes: next()?, place: (next()?, next()?) };
         if numbers.next().is_none() { Ok(cursor) } else { Err(FeedCursorError) }
     }
 }
@@ -130,9 +135,12 @@ impl FromStr for ChangesCursor {
     type Err = FeedCursorError;
 
     fn from_str(text: &str) -> Result<Self, FeedCursorError> {
-        let Some((feed, key)) = text.split_once("-k") else { return Ok(Self { feed: text.parse()?, known: KnownKeys::All }) };
+        let Some((feed, key)) = text.split_once("-k") else {
+            return Ok(Self { feed: text.parse()?, known: KnownKeys::All });
+        };
         let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-        let is_hex = key.len().is_multiple_of(2) && key.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let is_hex =
+            key.len().is_multiple_of(2) && key.bytes().all(|digit| digit.is_ascii_hexdigit());
         let bytes: Option<Vec<u8>> = key.as_bytes().chunks(2).map(byte).collect();
         let known = match bytes.filter(|_| is_hex) {
             Some(bytes) if bytes.is_empty() => KnownKeys::None,
@@ -173,9 +181,17 @@ mod tests {
     fn a_cursor_comes_back_and_nothing_else_is_taken_for_one() {
         let cursor = FeedCursor { store: 7, record: u64::MAX, run: 9, changes: 0, place: (12, 64) };
         assert_eq!(cursor.to_string().parse(), Ok(cursor));
-        for text in
-            ["", "7", "7-1-2-0-1", "7-1-2-0-1-40-0", "-7-1-2-0-1-40", "7-1-2-0-1-", "+7-1-2-0-1-40", "7-100000000-2-0-1-40", "a-b-c-d-e-é"]
-        {
+        for text in [
+            "",
+            "7",
+            "7-1-2-0-1",
+            "7-1-2-0-1-40-0",
+            "-7-1-2-0-1-40",
+            "7-1-2-0-1-",
+            "+7-1-2-0-1-40",
+            "7-100000000-2-0-1-40",
+            "a-b-c-d-e-é",
+        ] {
             assert_eq!(text.parse::<FeedCursor>(), Err(FeedCursorError), "{text:?}");
         }
     }
@@ -191,7 +207,11 @@ mod tests {
         // A version without these cursors refuses them.
         assert_eq!(format!("{feed}-k61").parse::<FeedCursor>(), Err(FeedCursorError));
         for text in ["-k6", "-k00", "-kff", "-k+1", "-k61-k61"] {
-            assert_eq!(format!("{feed}{text}").parse::<ChangesCursor>(), Err(FeedCursorError), "{text}");
+            assert_eq!(
+                format!("{feed}{text}").parse::<ChangesCursor>(),
+                Err(FeedCursorError),
+                "{text}"
+            );
         }
         assert_eq!("-k61".parse::<ChangesCursor>(), Err(FeedCursorError));
     }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use crate::{
-    Applied, DecodeError, Expiry, Header, Item, ItemOutcome, Kind, MediaType, Mutation, Patch, RequestHash, Revision, Timestamp, Ttl,
-    Value, WriteBatch,
+    Applied, DecodeError, Expiry, Header, Item, ItemOutcome, Kind, MediaType, Mutation, Patch,
+    RequestHash, Revision, Timestamp, Ttl, Value, WriteBatch,
     encoding::{Reader, Writer},
     limits::IDEMPOTENCY_KEPT_SECONDS,
 };
@@ -50,12 +50,24 @@ impl IdempotencyRecord {
             kind: outcome.kind,
             version: outcome.header.map_or(0, |header| header.version),
             created_at: outcome.header.map_or(Timestamp::ZERO, |header| header.created_at),
-            kept_expiry: outcome.header.filter(|_| item.mutation.keeps_expiry()).and_then(|header| header.expires_at),
+            kept_expiry: outcome
+                .header
+                .filter(|_| item.mutation.keeps_expiry())
+                .and_then(|header| header.expires_at),
         };
         let items = applied.items.iter().zip(batch.items()).map(recorded).collect();
-        let counts = |index: usize| batch.items().get(index).is_some_and(|item| item.mutation.is_increment());
-        let numbers = applied.values.iter().filter(|(index, _)| counts(*index)).map(|(_, value)| value);
-        Self { hash, revision: applied.revision, stamp: applied.stamp, items, memo: memo_of(numbers).into() }
+        let counts = |index: usize| {
+            batch.items().get(index).is_some_and(|item| item.mutation.is_increment())
+        };
+        let numbers =
+            applied.values.iter().filter(|(index, _)| counts(*index)).map(|(_, value)| value);
+        Self {
+            hash,
+            revision: applied.revision,
+            stamp: applied.stamp,
+            items,
+            memo: memo_of(numbers).into(),
+        }
     }
 
     /// Whether the record still counts at this store time.
@@ -79,7 +91,14 @@ impl IdempotencyRecord {
                     let number = if item.mutation.is_increment() { numbers.next() } else { None };
                     let length = number.as_ref().map_or(0, Value::len);
                     values.extend(number.map(|number| (index, number)));
-                    Some((length, if let Expiry::Set(ttl) = expiry { after(*ttl) } else { recorded.kept_expiry }))
+                    Some((
+                        length,
+                        if let Expiry::Set(ttl) = expiry {
+                            after(*ttl)
+                        } else {
+                            recorded.kept_expiry
+                        },
+                    ))
                 }
                 Mutation::Delete | Mutation::Check => None,
             };
@@ -99,7 +118,8 @@ impl IdempotencyRecord {
     /// The record in its stored form.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let is_long = !self.memo.is_empty() || self.items.iter().any(|item| item.kept_expiry.is_some());
+        let is_long =
+            !self.memo.is_empty() || self.items.iter().any(|item| item.kept_expiry.is_some());
         let mut out = Vec::with_capacity(64 + self.items.len() * 12);
         out.push(if is_long { Self::LONG_FORMAT } else { Self::FORMAT });
         out.extend_from_slice(&self.hash.0);
@@ -141,12 +161,21 @@ impl IdempotencyRecord {
                     kind: Kind::from_byte(bytes.take_u8()?).ok_or(DecodeError::OutOfRange)?,
                     version: bytes.take_varint()?,
                     created_at: bytes.take_time()?,
-                    kept_expiry: if is_long { Some(bytes.take_time()?).filter(|at| *at != Timestamp::ZERO) } else { None },
+                    kept_expiry: if is_long {
+                        Some(bytes.take_time()?).filter(|at| *at != Timestamp::ZERO)
+                    } else {
+                        None
+                    },
                 })
             })
             .collect::<Result<_, DecodeError>>()?;
-        let memo = if is_long { Bytes::copy_from_slice(std::mem::take(bytes)) } else { Bytes::new() };
-        if bytes.is_empty() { Ok(Self { hash, revision, stamp, items, memo }) } else { Err(DecodeError::TrailingBytes) }
+        let memo =
+            if is_long { Bytes::copy_from_slice(std::mem::take(bytes)) } else { Bytes::new() };
+        if bytes.is_empty() {
+            Ok(Self { hash, revision, stamp, items, memo })
+        } else {
+            Err(DecodeError::TrailingBytes)
+        }
     }
 }
 
@@ -180,9 +209,13 @@ fn numbers_of(memo: &Bytes, increments: usize) -> Vec<Value> {
     let mut parts = memo.splitn(increments + 1, |byte| *byte == b',');
     let numbers: Vec<_> = parts.by_ref().take(increments).collect();
     let mut types = parts.next().unwrap_or_default().split(|byte| *byte == b'\n');
-    let value = |number: &[u8]| match number.strip_prefix(b"\"").and_then(|text| text.strip_suffix(b"\"")) {
+    let value = |number: &[u8]| match number
+        .strip_prefix(b"\"")
+        .and_then(|text| text.strip_suffix(b"\""))
+    {
         Some(text) => {
-            let media_type = types.next().and_then(|name| MediaType::new(std::str::from_utf8(name).ok()?).ok());
+            let media_type =
+                types.next().and_then(|name| MediaType::new(std::str::from_utf8(name).ok()?).ok());
             Value::from_stored(memo.slice_ref(text), media_type)
         }
         None => Value::from_stored(memo.slice_ref(number), Some(MediaType::json())),

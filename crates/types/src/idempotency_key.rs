@@ -18,7 +18,11 @@ impl IdempotencyKey {
     /// It is empty, too long, or holds a character that is not visible ASCII.
     pub fn new(text: &str) -> Result<Self, IdempotencyKeyError> {
         let fits = (1..=IDEMPOTENCY_KEY_CHARS_MAX).contains(&text.len());
-        if fits && text.bytes().all(|byte| byte.is_ascii_graphic()) { Ok(Self(text.into())) } else { Err(IdempotencyKeyError) }
+        if fits && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+            Ok(Self(text.into()))
+        } else {
+            Err(IdempotencyKeyError)
+        }
     }
 
     /// The text.

@@ -12,7 +12,8 @@ use crate::limits::{JSON_DEPTH_MAX, JSON_NUMBER_CHARS_MAX};
 /// Checks a document. The error says what some client could not read.
 pub(crate) fn check_json(text: &str) -> Result<(), String> {
     let mut deserializer = serde_json::Deserializer::from_str(text);
-    let checked = Strict { depth: 0 }.deserialize(&mut deserializer).and_then(|()| deserializer.end());
+    let checked =
+        Strict { depth: 0 }.deserialize(&mut deserializer).and_then(|()| deserializer.end());
     checked.map_err(|error| json_fault(&error))?;
     if longest_number(text) > JSON_NUMBER_CHARS_MAX {
         return Err(format!("a number has more than {JSON_NUMBER_CHARS_MAX} characters"));
@@ -125,7 +126,14 @@ mod tests {
     #[test]
     fn what_some_client_could_not_read_is_refused() {
         let deep = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
-        for text in [" {\"a\": 1.10, \"b\": [null, true, \"\\u00e9\\\"9\"]} ", "-0", "\"x\"", "1e308", &deep(64), &"9".repeat(100)] {
+        for text in [
+            " {\"a\": 1.10, \"b\": [null, true, \"\\u00e9\\\"9\"]} ",
+            "-0",
+            "\"x\"",
+            "1e308",
+            &deep(64),
+            &"9".repeat(100),
+        ] {
             assert_eq!(Value::json(text).expect(text).bytes, text.as_bytes(), "digit by digit");
         }
         for (text, why) in [

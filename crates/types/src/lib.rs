@@ -30,7 +30,9 @@ pub use batch::{BatchError, Condition, Item, Mutation, WriteBatch};
 pub use encoding::DecodeError;
 pub use entry::{Consistency, Entry, Header, Projection, Revision};
 pub use evaluate::{Change, Evaluation, evaluate, next_stamp};
-pub use feed::{ChangeEvent, ChangesCursor, FeedCursor, FeedCursorError, FeedPage, FeedQuery, KnownKeys};
+pub use feed::{
+    ChangeEvent, ChangesCursor, FeedCursor, FeedCursorError, FeedPage, FeedQuery, KnownKeys,
+};
 pub use idempotency::{IdempotencyRecord, RecordedItem};
 pub use idempotency_key::{IdempotencyKey, IdempotencyKeyError, RequestHash};
 pub use json::{Text, json_fault};
@@ -38,7 +40,10 @@ pub use key::{Key, KeyError};
 pub use outcome::{Applied, FailedCondition, ItemOutcome, Kind, Outcome, UnfitItem};
 pub use patch::{Edit, Expiry, Patch, Unfit};
 pub use range::{KeyFilter, KeyRange, Page, RangeError, RangeQuery};
-pub use restore::{MetadataError, RESTORED_NUMBER_MAX, RestoreBatch, RestoreEvaluation, RestoreItem, RestoreOutcome, evaluate_restore};
+pub use restore::{
+    MetadataError, RESTORED_NUMBER_MAX, RestoreBatch, RestoreEvaluation, RestoreItem,
+    RestoreOutcome, evaluate_restore,
+};
 pub use time::Timestamp;
 pub use ttl::{Ttl, TtlError};
 pub use value::{MediaType, MediaTypeError, Value, ValueParts, keep_alive};

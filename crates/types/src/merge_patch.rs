@@ -49,7 +49,8 @@ fn write_merged(mut target: Option<&mut Cursor<'_>>, change: &Change<'_>, out: &
         Change::Members(changes) => changes,
     };
     // Of a name that occurs twice the last one counts.
-    let places: HashMap<&str, usize> = changes.iter().enumerate().map(|(place, (name, _))| (&**name, place)).collect();
+    let places: HashMap<&str, usize> =
+        changes.iter().enumerate().map(|(place, (name, _))| (&**name, place)).collect();
     let mut is_used = vec![false; changes.len()];
     out.push('{');
     let mut members = Members { out, is_first: true };
@@ -113,7 +114,9 @@ impl<'a> Cursor<'a> {
 
     /// Goes on to the next character that is not between values.
     fn skip(&mut self, between: &[char]) {
-        self.rest = self.rest.trim_start_matches(|next: char| next.is_ascii_whitespace() || between.contains(&next));
+        self.rest = self
+            .rest
+            .trim_start_matches(|next: char| next.is_ascii_whitespace() || between.contains(&next));
     }
 
     /// Goes into an object, if one is next.
@@ -137,7 +140,11 @@ impl<'a> Cursor<'a> {
         self.skip(&[':']);
         let plain = name.trim_matches('"');
         let is_plain = plain.len() + 2 == name.len() && !plain.contains('\\');
-        Some(if is_plain { Cow::Borrowed(plain) } else { Cow::Owned(serde_json::from_str(name).unwrap_or_default()) })
+        Some(if is_plain {
+            Cow::Borrowed(plain)
+        } else {
+            Cow::Owned(serde_json::from_str(name).unwrap_or_default())
+        })
     }
 
     /// The next value as it is written.
@@ -164,7 +171,9 @@ impl<'a> Cursor<'a> {
                     false
                 }
                 // What encloses a number or a word ends it.
-                b'}' | b']' | b',' | b' ' | b'\t' | b'\n' | b'\r' if depth == 0 => return self.take(at),
+                b'}' | b']' | b',' | b' ' | b'\t' | b'\n' | b'\r' if depth == 0 => {
+                    return self.take(at);
+                }
                 b'}' | b']' => {
                     depth -= 1;
                     depth == 0
@@ -210,7 +219,10 @@ mod tests {
     #[test]
     fn what_is_not_named_keeps_every_digit_and_its_place() {
         let target = r#"{"z": 1.10, "big": 12345678901234567890.000, "a": {"x": 1e5, "y": 0}}"#;
-        assert_eq!(merge(Some(target), r#"{"a": {"y": 2}}"#), r#"{"z":1.10,"big":12345678901234567890.000,"a":{"x":1e5,"y":2}}"#);
+        assert_eq!(
+            merge(Some(target), r#"{"a": {"y": 2}}"#),
+            r#"{"z":1.10,"big":12345678901234567890.000,"a":{"x":1e5,"y":2}}"#
+        );
         assert_eq!(merge(None, r#" {"a": {"b": null}} "#), r#"{"a":{}}"#);
     }
 }

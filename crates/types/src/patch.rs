@@ -1,6 +1,8 @@
 //! `Patch`: a change of what is stored under a key. The new value is computed where writes are ordered, by [`evaluate`](crate::evaluate).
 
-use crate::{Header, MediaType, Timestamp, Ttl, Value, limits::INLINE_VALUE_BYTES_MAX, merge_patch::merge};
+use crate::{
+    Header, MediaType, Timestamp, Ttl, Value, limits::INLINE_VALUE_BYTES_MAX, merge_patch::merge,
+};
 
 /// A change of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,7 +92,10 @@ impl Patch {
             (_, None) => return Err(Unfit::Absent),
             (Edit::Keep, Some(present)) => present,
             (Edit::Increment(by) | Edit::IncrementFor { by, .. }, Some(present)) => {
-                let sum = number_of(&present).ok_or(Unfit::NotInteger)?.checked_add(*by).ok_or(Unfit::SumTooLarge)?;
+                let sum = number_of(&present)
+                    .ok_or(Unfit::NotInteger)?
+                    .checked_add(*by)
+                    .ok_or(Unfit::SumTooLarge)?;
                 Value::from_stored(sum.to_string().into(), present.into_parts().media_type)
             }
             (Edit::Merge(patch), Some(present)) => json(merge(Some(text_of(&present)?), patch)),
@@ -101,7 +106,11 @@ impl Patch {
         Ok(value)
     }
 
-    pub(crate) fn expires_at(&self, stamp: Timestamp, before: Option<&Header>) -> Option<Timestamp> {
+    pub(crate) fn expires_at(
+        &self,
+        stamp: Timestamp,
+        before: Option<&Header>,
+    ) -> Option<Timestamp> {
         let after = |ttl: Ttl| ttl.expires_at(stamp);
         match (&self.edit, self.expiry, before) {
             (Edit::IncrementFor { initial_ttl, .. }, _, None) => Some(after(*initial_ttl)),
@@ -120,7 +129,11 @@ impl Patch {
 }
 
 fn text_of(value: &Value) -> Result<&str, Unfit> {
-    let text = value.media_type.as_ref().filter(|media_type| media_type.is_json()).and_then(|_| std::str::from_utf8(&value.bytes).ok());
+    let text = value
+        .media_type
+        .as_ref()
+        .filter(|media_type| media_type.is_json())
+        .and_then(|_| std::str::from_utf8(&value.bytes).ok());
     text.ok_or(Unfit::NotJson)
 }
 

@@ -18,7 +18,9 @@ pub struct KeyRange {
 
 /// The ends of a range are the wrong way round.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("start is greater than end: swap them; a range runs from start to end, also where it is read backwards")]
+#[error(
+    "start is greater than end: swap them; a range runs from start to end, also where it is read backwards"
+)]
 pub struct RangeError;
 
 impl KeyRange {
@@ -26,7 +28,11 @@ impl KeyRange {
     ///
     /// # Errors
     /// `start` is greater than `end`.
-    pub fn new(start: Option<Key>, end: Option<Key>, prefix: Option<&str>) -> Result<Self, RangeError> {
+    pub fn new(
+        start: Option<Key>,
+        end: Option<Key>,
+        prefix: Option<&str>,
+    ) -> Result<Self, RangeError> {
         if let (Some(start), Some(end)) = (&start, &end)
             && start > end
         {
@@ -44,7 +50,10 @@ impl KeyRange {
     /// The keys that begin with this text.
     #[must_use]
     pub fn prefix(text: &str) -> Self {
-        Self { prefix: Some(text).filter(|text| !text.is_empty()).map(Into::into), ..Self::default() }
+        Self {
+            prefix: Some(text).filter(|text| !text.is_empty()).map(Into::into),
+            ..Self::default()
+        }
     }
 
     /// Whether the range holds this key.
@@ -63,7 +72,8 @@ impl KeyRange {
         // Between two texts with the same beginning there is none without it.
         prefix.is_empty()
             || begins(self.prefix.as_deref())
-            || (begins(self.start.as_ref().map(Key::as_str)) && begins(self.end.as_ref().map(Key::as_str)))
+            || (begins(self.start.as_ref().map(Key::as_str))
+                && begins(self.end.as_ref().map(Key::as_str)))
     }
 
     /// The greatest text that no key of the range lies before: the greater of start and prefix, or the first of all keys.
@@ -85,7 +95,11 @@ impl KeyRange {
         let mut text = self.prefix.as_deref()?.to_owned();
         while let Some(last) = text.pop() {
             // The order of texts is that of their scalar values, between which the surrogates leave a gap.
-            let next = if last == '\u{d7ff}' { Some('\u{e000}') } else { char::from_u32(u32::from(last) + 1) };
+            let next = if last == '\u{d7ff}' {
+                Some('\u{e000}')
+            } else {
+                char::from_u32(u32::from(last) + 1)
+            };
             if let Some(next) = next {
                 text.push(next);
                 return Some(text);
@@ -175,7 +189,14 @@ impl RangeQuery {
     /// The first page of a range, as large as a page can be.
     #[must_use]
     pub const fn of(range: KeyRange) -> Self {
-        Self { range, filter: None, after: None, limit: PAGE_ENTRIES_MAX, reverse: false, projection: Projection::Full }
+        Self {
+            range,
+            filter: None,
+            after: None,
+            limit: PAGE_ENTRIES_MAX,
+            reverse: false,
+            projection: Projection::Full,
+        }
     }
 
     /// Whether the page shows entries of this key.
@@ -220,25 +241,43 @@ mod tests {
             ("\u{10ffff}", None),
             ("", None),
         ] {
-            assert_eq!(KeyRange::prefix(prefix).text_after_prefix().as_deref(), after, "after {prefix:?}");
+            assert_eq!(
+                KeyRange::prefix(prefix).text_after_prefix().as_deref(),
+                after,
+                "after {prefix:?}"
+            );
         }
     }
 
     #[test]
     fn a_filter_compares_texts_as_they_are() {
         let filter = KeyFilter::contains("50%_é");
-        assert!(filter.matches("at 50%_é") && !filter.matches("at 50xxé") && !filter.matches("50%_e"));
+        assert!(
+            filter.matches("at 50%_é") && !filter.matches("at 50xxé") && !filter.matches("50%_e")
+        );
         let behind = KeyFilter::contains_behind("a/", "/");
-        assert!(behind.matches("a/b/c") && !behind.matches("a/b") && !behind.matches("é"), "a prefix does not count");
+        assert!(
+            behind.matches("a/b/c") && !behind.matches("a/b") && !behind.matches("é"),
+            "a prefix does not count"
+        );
     }
 
     #[test]
     fn bounds_of_prefix_and_ends_are_intersected() {
         let range = KeyRange::new(Some(key("ab")), Some(key("b")), Some("a")).expect("ordered");
         assert_eq!(range.lower(), b"ab");
-        assert_eq!(range.upper(), Some(b"b".to_vec()), "what follows prefix a is less than what follows end b");
-        assert!(range.contains(&key("az")) && !range.contains(&key("aa")) && !range.contains(&key("b")));
+        assert_eq!(
+            range.upper(),
+            Some(b"b".to_vec()),
+            "what follows prefix a is less than what follows end b"
+        );
+        assert!(
+            range.contains(&key("az")) && !range.contains(&key("aa")) && !range.contains(&key("b"))
+        );
         assert_eq!(KeyRange::new(Some(key("b")), Some(key("a")), None), Err(RangeError));
-        assert!(!KeyRange::all().contains(&Key::of_access_document()) && KeyRange::all().lower() > &[][..]);
+        assert!(
+            !KeyRange::all().contains(&Key::of_access_document())
+                && KeyRange::all().lower() > &[][..]
+        );
     }
 }

@@ -82,7 +82,11 @@ impl RestoreBatch {
                 duplicates.push((at, before));
             }
         }
-        if duplicates.is_empty() { Ok(Self { expected, items }) } else { Err(BatchError::DuplicateKeys(duplicates)) }
+        if duplicates.is_empty() {
+            Ok(Self { expected, items })
+        } else {
+            Err(BatchError::DuplicateKeys(duplicates))
+        }
     }
 
     /// The last applied revision that the store must have.
@@ -163,28 +167,42 @@ pub fn evaluate_restore<'a>(
     let pairs = || batch.items.iter().zip(current);
     if batch.expected != revision {
         // One at least must be stored: entries that have all expired would prove nothing of what was restored here.
-        let repeated = pairs().all(|(item, stored)| there(item, stored)) && current.iter().any(Option::is_some);
+        let repeated = pairs().all(|(item, stored)| there(item, stored))
+            && current.iter().any(Option::is_some);
         return nothing(if repeated {
             RestoreOutcome::Restored { applied: revision }
         } else {
             RestoreOutcome::Moved { applied: revision }
         });
     }
-    let occupied = pairs().enumerate().filter(|(_, (item, stored))| stored.is_some_and(|header| header != item.header));
-    let occupied: Vec<_> = occupied.map(|(index, (_, stored))| FailedCondition { index, current: *stored }).collect();
+    let occupied = pairs()
+        .enumerate()
+        .filter(|(_, (item, stored))| stored.is_some_and(|header| header != item.header));
+    let occupied: Vec<_> =
+        occupied.map(|(index, (_, stored))| FailedCondition { index, current: *stored }).collect();
     if !occupied.is_empty() {
         return nothing(RestoreOutcome::Occupied(occupied));
     }
     // Store time never goes back: an entry from the far future would take it along for ever.
     let latest = stamp.max(proposed.plus_seconds(CLOCK_JUMP_SECONDS_MAX));
-    let ahead: Vec<_> = pairs().enumerate().filter(|(_, (item, _))| item.header.updated_at > latest).map(|(index, _)| index).collect();
+    let ahead: Vec<_> = pairs()
+        .enumerate()
+        .filter(|(_, (item, _))| item.header.updated_at > latest)
+        .map(|(index, _)| index)
+        .collect();
     if !ahead.is_empty() {
         return nothing(RestoreOutcome::Ahead(ahead));
     }
-    let entries: Vec<_> = pairs().filter(|(_, stored)| stored.is_none()).map(|(item, _)| item).collect();
+    let entries: Vec<_> =
+        pairs().filter(|(_, stored)| stored.is_none()).map(|(item, _)| item).collect();
     let greatest = entries.iter().map(|item| item.header.revision).fold(revision, Ord::max);
     let latest = entries.iter().map(|item| item.header.updated_at).fold(stamp, Ord::max);
-    RestoreEvaluation { outcome: RestoreOutcome::Restored { applied: greatest }, entries, revision: greatest, stamp: latest }
+    RestoreEvaluation {
+        outcome: RestoreOutcome::Restored { applied: greatest },
+        entries,
+        revision: greatest,
+        stamp: latest,
+    }
 }
 
 #[cfg(test)]
@@ -209,7 +227,11 @@ mod tests {
         RestoreBatch::new(Revision(expected), items).expect("a batch")
     }
 
-    fn decide<'a>(batch: &'a RestoreBatch, current: &[Option<Header>], revision: u64) -> RestoreEvaluation<'a> {
+    fn decide<'a>(
+        batch: &'a RestoreBatch,
+        current: &[Option<Header>],
+        revision: u64,
+    ) -> RestoreEvaluation<'a> {
         evaluate_restore(batch, current, Revision(revision), Timestamp::from_micros(5), NOW)
     }
 
@@ -218,7 +240,10 @@ mod tests {
         let batch = batch(0, vec![item("a", 9), item("b", 7)]);
         let done = decide(&batch, &[None, None], 0);
         assert_eq!(done.outcome, RestoreOutcome::Restored { applied: Revision(9) });
-        assert_eq!((done.entries.len(), done.revision, done.stamp), (2, Revision(9), Timestamp::from_micros(5)));
+        assert_eq!(
+            (done.entries.len(), done.revision, done.stamp),
+            (2, Revision(9), Timestamp::from_micros(5))
+        );
     }
 
     #[test]
@@ -226,16 +251,27 @@ mod tests {
         let one = item("a", 9);
         let batch = batch(0, vec![one.clone(), item("b", 7)]);
         let all = [Some(one.header), Some(item("b", 7).header)];
-        assert_eq!(decide(&batch, &all, 9).outcome, RestoreOutcome::Restored { applied: Revision(9) });
+        assert_eq!(
+            decide(&batch, &all, 9).outcome,
+            RestoreOutcome::Restored { applied: Revision(9) }
+        );
         assert!(decide(&batch, &all, 9).entries.is_empty());
-        assert_eq!(decide(&batch, &[Some(one.header), None], 9).outcome, RestoreOutcome::Moved { applied: Revision(9) });
+        assert_eq!(
+            decide(&batch, &[Some(one.header), None], 9).outcome,
+            RestoreOutcome::Moved { applied: Revision(9) }
+        );
         let none_stored = decide(&batch, &[None, None], 9).outcome;
         assert_eq!(none_stored, RestoreOutcome::Moved { applied: Revision(9) });
         let same_number = Header { version: 2, ..one.header };
-        assert_eq!(decide(&batch, &[Some(same_number), all[1]], 9).outcome, RestoreOutcome::Moved { applied: Revision(9) });
+        assert_eq!(
+            decide(&batch, &[Some(same_number), all[1]], 9).outcome,
+            RestoreOutcome::Moved { applied: Revision(9) }
+        );
         let other = Header { revision: Revision(1), ..one.header };
         match decide(&batch, &[None, Some(other)], 0).outcome {
-            RestoreOutcome::Occupied(failed) => assert_eq!(failed, [FailedCondition { index: 1, current: Some(other) }]),
+            RestoreOutcome::Occupied(failed) => {
+                assert_eq!(failed, [FailedCondition { index: 1, current: Some(other) }])
+            }
             outcome => panic!("{outcome:?}"),
         }
     }
@@ -246,7 +282,10 @@ mod tests {
         let mut expired = item("a", 9);
         expired.header.expires_at = Some(Timestamp::from_micros(3));
         let batch = batch(0, vec![expired]);
-        assert_eq!(decide(&batch, &[None], 5_000).outcome, RestoreOutcome::Moved { applied: Revision(5_000) });
+        assert_eq!(
+            decide(&batch, &[None], 5_000).outcome,
+            RestoreOutcome::Moved { applied: Revision(5_000) }
+        );
     }
 
     /// Each batch could move store time on by an hour, and the next was measured from there.
@@ -278,7 +317,10 @@ mod tests {
         }
         let mut ahead = item("a", 1);
         ahead.header.updated_at = NOW.plus_seconds(CLOCK_JUMP_SECONDS_MAX + 1);
-        assert_eq!(decide(&batch(0, vec![ahead]), &[None], 0).outcome, RestoreOutcome::Ahead(vec![0]));
+        assert_eq!(
+            decide(&batch(0, vec![ahead]), &[None], 0).outcome,
+            RestoreOutcome::Ahead(vec![0])
+        );
         assert!(
             matches!(RestoreBatch::new(Revision(0), vec![item("a", 1), item("a", 2)]), Err(BatchError::DuplicateKeys(at)) if at == [(1, 0)])
         );

@@ -37,7 +37,11 @@ impl Ttl {
     /// # Errors
     /// It is 0 or above ten years.
     pub fn from_millis(millis: u64) -> Result<Self, TtlError> {
-        if (1..=TTL_SECONDS_MAX * 1_000).contains(&millis) { Ok(Self(Lifetime::Millis(millis))) } else { Err(TtlError) }
+        if (1..=TTL_SECONDS_MAX * 1_000).contains(&millis) {
+            Ok(Self(Lifetime::Millis(millis)))
+        } else {
+            Err(TtlError)
+        }
     }
 
     /// Up to a deadline, in the year 9999 at the latest. HTTP takes none.
@@ -59,7 +63,9 @@ impl Ttl {
     #[must_use]
     pub fn expires_at(self, stamp: Timestamp) -> Timestamp {
         match self.0 {
-            Lifetime::Millis(millis) => Timestamp::from_micros(stamp.as_micros().saturating_add_unsigned(millis * 1_000)),
+            Lifetime::Millis(millis) => {
+                Timestamp::from_micros(stamp.as_micros().saturating_add_unsigned(millis * 1_000))
+            }
             Lifetime::Until(deadline) => deadline.max(stamp.next()),
         }
     }
@@ -100,7 +106,11 @@ mod tests {
     #[test]
     fn whole_seconds_keep_their_code_and_other_forms_are_refused_as_seconds() {
         assert_eq!(Ttl::from_millis(60_000).map(Ttl::code), Ok(60));
-        for ttl in [Ttl::from_millis(1_500).unwrap(), Ttl::until(Timestamp::ZERO), Ttl::until(Timestamp::from_micros(i64::MAX))] {
+        for ttl in [
+            Ttl::from_millis(1_500).unwrap(),
+            Ttl::until(Timestamp::ZERO),
+            Ttl::until(Timestamp::from_micros(i64::MAX)),
+        ] {
             assert_eq!(Ttl::from_code(ttl.code()), Ok(ttl));
             assert_eq!(Ttl::from_seconds(ttl.code()), Err(TtlError), "{ttl:?}");
         }

@@ -25,7 +25,10 @@ impl MediaType {
     /// It is empty, too long, or holds something else than visible ASCII characters.
     pub fn new(text: &str) -> Result<Self, MediaTypeError> {
         let is_visible = text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
-        let is_whole = !text.is_empty() && text.len() <= MEDIA_TYPE_BYTES_MAX && text.trim_ascii() == text && text.contains('/');
+        let is_whole = !text.is_empty()
+            && text.len() <= MEDIA_TYPE_BYTES_MAX
+            && text.trim_ascii() == text
+            && text.contains('/');
         if !is_visible || !is_whole {
             return Err(MediaTypeError);
         }
@@ -95,7 +98,9 @@ impl Value {
     /// # Errors
     /// Says what some client could not read.
     pub fn json(text: &str) -> Result<Self, String> {
-        check_json(text).map(|()| Self::from_stored(Bytes::copy_from_slice(text.as_bytes()), Some(MediaType::json())))
+        check_json(text).map(|()| {
+            Self::from_stored(Bytes::copy_from_slice(text.as_bytes()), Some(MediaType::json()))
+        })
     }
 
     /// A value that was checked before it was stored. For backends alone, as the test `tidy` checks.
@@ -173,7 +178,10 @@ mod tests {
     #[test]
     fn what_no_header_could_carry_is_no_media_type() {
         for text in ["image/png", "text/html; charset=utf-8", "application/vnd.a+json"] {
-            assert_eq!(MediaType::new(text).map(|media| media.as_str().to_owned()), Ok(text.to_owned()));
+            assert_eq!(
+                MediaType::new(text).map(|media| media.as_str().to_owned()),
+                Ok(text.to_owned())
+            );
         }
         assert_eq!(MediaType::new("Application/JSON ; charset=utf-8"), Ok(MediaType::json()));
         let long = format!("a/{}", "b".repeat(MEDIA_TYPE_BYTES_MAX));

@@ -87,7 +87,10 @@ impl<'a> WireEntry<'a> {
     ///
     /// # Errors
     /// The text is no JSON object, a member occurs twice, or `unknown` refuses one.
-    pub fn parse(text: &'a str, unknown: impl FnMut(&str, &'a RawValue) -> Result<(), String>) -> serde_json::Result<Self> {
+    pub fn parse(
+        text: &'a str,
+        unknown: impl FnMut(&str, &'a RawValue) -> Result<(), String>,
+    ) -> serde_json::Result<Self> {
         let mut deserializer = serde_json::Deserializer::from_str(text);
         let entry = deserializer.deserialize_map(EntryVisitor(unknown))?;
         deserializer.end().map(|()| entry)

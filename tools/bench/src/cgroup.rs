@@ -76,9 +76,13 @@ impl Cgroup {
         let Disk { dir, device } = self.disk.as_ref().map_err(|error| anyhow!("{error:#}"))?;
         let (file, limit) = match self.version {
             Version::One => (BLKIO_READS, format!("{device} {}", per_second.unwrap_or(0))),
-            Version::Two => {
-                ("io.max", format!("{device} riops={}", per_second.map_or_else(|| "max".to_owned(), |reads| reads.to_string())))
-            }
+            Version::Two => (
+                "io.max",
+                format!(
+                    "{device} riops={}",
+                    per_second.map_or_else(|| "max".to_owned(), |reads| reads.to_string())
+                ),
+            ),
         };
         let path = dir.join(file);
         fs::write(&path, &limit).with_context(|| format!("writing {limit:?} to {}", path.display()))
@@ -88,7 +92,13 @@ impl Cgroup {
     pub(crate) fn wrapper(&self) -> [OsString; 5] {
         let script = r#"echo $$ > "$0" && echo $$ > "$1" && shift && exec "$@""#;
         let disk_dir = self.disk.as_ref().map_or(&self.dir, |disk| &disk.dir);
-        ["sh".into(), "-c".into(), script.into(), self.dir.join("cgroup.procs").into(), disk_dir.join("cgroup.procs").into()]
+        [
+            "sh".into(),
+            "-c".into(),
+            script.into(),
+            self.dir.join("cgroup.procs").into(),
+            disk_dir.join("cgroup.procs").into(),
+        ]
     }
 
     /// Processes in the cgroup that the OOM killer killed.
@@ -111,7 +121,8 @@ impl Cgroup {
 
     fn field(&self, file: &str, name: &str) -> Result<u64> {
         let path = self.dir.join(file);
-        let text = fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
+        let text =
+            fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
         field(&text, name).with_context(|| format!("no {name} in {}", path.display()))
     }
 
@@ -123,7 +134,8 @@ impl Cgroup {
 
 impl Drop for Cgroup {
     fn drop(&mut self) {
-        let disk_dir = self.disk.as_ref().ok().map(|disk| &disk.dir).filter(|dir| **dir != self.dir);
+        let disk_dir =
+            self.disk.as_ref().ok().map(|disk| &disk.dir).filter(|dir| **dir != self.dir);
         for dir in [Some(&self.dir), disk_dir].into_iter().flatten() {
             if let Err(error) = fs::remove_dir(dir) {
                 eprintln!("the cgroup {} could not be removed: {error}", dir.display());
@@ -153,10 +165,12 @@ fn find(controller: &str, file: &str) -> Result<(Version, PathBuf)> {
     if one.join(file).exists() {
         return Ok((Version::One, one));
     }
-    let controllers = fs::read_to_string(Path::new(ROOT).join("cgroup.controllers")).unwrap_or_default();
+    let controllers =
+        fs::read_to_string(Path::new(ROOT).join("cgroup.controllers")).unwrap_or_default();
     if controllers.split_whitespace().any(|name| name == controller) {
         let switch = Path::new(ROOT).join("cgroup.subtree_control");
-        fs::write(&switch, format!("+{controller}")).with_context(|| format!("writing {}", switch.display()))?;
+        fs::write(&switch, format!("+{controller}"))
+            .with_context(|| format!("writing {}", switch.display()))?;
         return Ok((Version::Two, PathBuf::from(ROOT)));
     }
     bail!("no cgroup controller {controller} under {ROOT}")
@@ -171,12 +185,19 @@ fn make(parent: &Path, name: &str) -> Result<PathBuf> {
 /// The block device that holds a folder, as `major:minor`. Limits apply to whole disks, not to partitions.
 fn disk_of(folder: &Path) -> Result<String> {
     let device = fs::metadata(folder)?.dev();
-    let named = PathBuf::from(format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device)));
-    let mut dir = named.canonicalize().with_context(|| format!("{} is on no disk of its own", folder.display()))?;
+    let named = PathBuf::from(format!(
+        "/sys/dev/block/{}:{}",
+        rustix::fs::major(device),
+        rustix::fs::minor(device)
+    ));
+    let mut dir = named
+        .canonicalize()
+        .with_context(|| format!("{} is on no disk of its own", folder.display()))?;
     if dir.join("partition").exists() {
         dir.pop();
     }
-    let number = fs::read_to_string(dir.join("dev")).with_context(|| format!("reading the device number of {}", dir.display()))?;
+    let number = fs::read_to_string(dir.join("dev"))
+        .with_context(|| format!("reading the device number of {}", dir.display()))?;
     Ok(number.trim().to_owned())
 }
 

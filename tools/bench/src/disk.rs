@@ -42,7 +42,9 @@ impl Stalls {
     pub(crate) async fn probe(folder: &Path, pause: Duration, stop: Stop) -> Result<Self> {
         let file = NamedTempFile::new_in(folder).context("creating the file of the disk probe")?;
         let _end = EndOnDrop(stop.clone());
-        tokio::task::spawn_blocking(move || overwrite(file.as_file(), pause, &stop)).await?.context("the disk probe")
+        tokio::task::spawn_blocking(move || overwrite(file.as_file(), pause, &stop))
+            .await?
+            .context("the disk probe")
     }
 
     /// Whether stalls are rare enough to ignore.
@@ -54,7 +56,13 @@ impl Stalls {
 impl fmt::Display for Stalls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
-        write!(f, "p50 {:.2} ms, {:.1} at most, {:.2} % of the time in stalls", ms(self.median), ms(self.longest), self.share * 100.0)
+        write!(
+            f,
+            "p50 {:.2} ms, {:.1} at most, {:.2} % of the time in stalls",
+            ms(self.median),
+            ms(self.longest),
+            self.share * 100.0
+        )
     }
 }
 
@@ -108,13 +116,37 @@ mod tests {
     #[tokio::test]
     async fn a_plain_program_meets_the_disk() {
         let folder = tempfile::tempdir().unwrap();
-        let stalls = Stalls::probe(folder.path(), Duration::ZERO, Stop::after(Duration::from_millis(20))).await.unwrap();
-        assert!(stalls.longest >= stalls.median && (0.0..=1.0).contains(&stalls.share), "{stalls:?}");
-        assert!(Stalls { share: 0.0, ..stalls.clone() }.is_calm() && !Stalls { share: 0.01, ..stalls }.is_calm());
+        let stalls =
+            Stalls::probe(folder.path(), Duration::ZERO, Stop::after(Duration::from_millis(20)))
+                .await
+                .unwrap();
+        assert!(
+            stalls.longest >= stalls.median && (0.0..=1.0).contains(&stalls.share),
+            "{stalls:?}"
+        );
+        assert!(
+            Stalls { share: 0.0, ..stalls.clone() }.is_calm()
+                && !Stalls { share: 0.01, ..stalls }.is_calm()
+        );
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "the file is gone");
         let stop = Stop::after(Duration::from_secs(600));
-        let unwanted = tokio::time::timeout(Duration::from_millis(1), Stalls::probe(folder.path(), Duration::ZERO, stop.clone())).await;
-        assert!(unwanted.is_err() && stop.is_past(Instant::now()), "what nobody waits for is ended");
-        assert!(Stalls::probe(&folder.path().join("missing"), Duration::ZERO, Stop::after(Duration::ZERO)).await.is_err());
+        let unwanted = tokio::time::timeout(
+            Duration::from_millis(1),
+            Stalls::probe(folder.path(), Duration::ZERO, stop.clone()),
+        )
+        .await;
+        assert!(
+            unwanted.is_err() && stop.is_past(Instant::now()),
+            "what nobody waits for is ended"
+        );
+        assert!(
+            Stalls::probe(
+                &folder.path().join("missing"),
+                Duration::ZERO,
+                Stop::after(Duration::ZERO)
+            )
+            .await
+            .is_err()
+        );
     }
 }

@@ -45,8 +45,14 @@ impl Http {
     }
 
     /// Builds a request with a JSON body, or without a body if `body` is empty.
-    pub(crate) fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Request<Full<Bytes>>> {
-        let mut request = Request::builder().method(method).uri(path).header(header::HOST, &self.host);
+    pub(crate) fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Request<Full<Bytes>>> {
+        let mut request =
+            Request::builder().method(method).uri(path).header(header::HOST, &self.host);
         if !body.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
@@ -64,7 +70,9 @@ impl Http {
             Ok::<_, hyper::Error>(HttpAnswer { status, body })
         };
         let driven = drive(Pin::new(connection), exchange);
-        Ok(tokio::time::timeout(REQUEST_MAX, driven).await.with_context(|| format!("no answer within {REQUEST_MAX:?}"))??)
+        Ok(tokio::time::timeout(REQUEST_MAX, driven)
+            .await
+            .with_context(|| format!("no answer within {REQUEST_MAX:?}"))??)
     }
 
     pub(crate) async fn get(&mut self, path: &str) -> Result<HttpAnswer> {
@@ -73,7 +81,11 @@ impl Http {
     }
 
     /// Sends a POST with a JSON body and parses the JSON response. A status other than 2xx is an error.
-    pub(crate) async fn post_json<T: DeserializeOwned>(&mut self, path: &str, body: String) -> Result<T> {
+    pub(crate) async fn post_json<T: DeserializeOwned>(
+        &mut self,
+        path: &str,
+        body: String,
+    ) -> Result<T> {
         let request = self.request(Method::POST, path, Bytes::from(body))?;
         self.send(request).await?.json()
     }
@@ -109,7 +121,8 @@ impl HttpAnswer {
         if !self.status.is_success() {
             bail!("answered {}: {}", self.status, self.start());
         }
-        serde_json::from_slice(&self.body).with_context(|| format!("unexpected answer: {}", self.start()))
+        serde_json::from_slice(&self.body)
+            .with_context(|| format!("unexpected answer: {}", self.start()))
     }
 
     fn start(&self) -> String {

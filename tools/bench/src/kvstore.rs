@@ -43,7 +43,9 @@ impl Kvstore {
         let dir = tempfile::Builder::new().prefix("kvstore-").tempdir_in(setup.work)?;
         let mut launch = Launch::new(setup.binary, dir.path(), "data")?;
         launch.wrapper = setup.cgroup.map_or_else(Vec::new, |cgroup| cgroup.wrapper().into());
-        launch.environment.extend(setup.settings.into_iter().map(|(name, value)| (name, value.into())));
+        launch
+            .environment
+            .extend(setup.settings.into_iter().map(|(name, value)| (name, value.into())));
         let mut server = Self { process: launch.start()?, port: launch.port(), launch, _dir: dir };
         server.wait_for(&format!("{BASE}/health/")).await?;
         Ok(server)
@@ -92,24 +94,43 @@ impl Kvstore {
     }
 
     /// A smoke test: sends one request of each measured operation and checks the responses.
-    pub(crate) async fn check_operations(&self, keys: u64, value_bytes: usize, page: usize, batch: usize) -> Result<()> {
+    pub(crate) async fn check_operations(
+        &self,
+        keys: u64,
+        value_bytes: usize,
+        page: usize,
+        batch: usize,
+    ) -> Result<()> {
         let mut http = self.connect().await?;
-        let body = Bytes::from(format!(r#"{{"value":"{}"}}"#, crate::workload::value(1, value_bytes)));
+        let body =
+            Bytes::from(format!(r#"{{"value":"{}"}}"#, crate::workload::value(1, value_bytes)));
         let request = http.request(Method::PUT, &key_path(1), body)?;
         let entry: Entry = http.send(request).await?.json()?;
         ensure!(entry.key == key(1) && entry.value.len() == value_bytes, "PUT answered {entry:?}");
         self.check_entry(keys - 1, value_bytes).await?;
 
-        let found: Page = http.get_json(&format!("{BASE}/kv/?start={}&limit={page}", key(0))).await?;
-        ensure!(found.count == page && found.results.len() == page, "a page of {page} held {}", found.results.len());
+        let found: Page =
+            http.get_json(&format!("{BASE}/kv/?start={}&limit={page}", key(0))).await?;
+        ensure!(
+            found.count == page && found.results.len() == page,
+            "a page of {page} held {}",
+            found.results.len()
+        );
         for (number, entry) in found.results.iter().enumerate() {
-            ensure!(entry.key == key(number as u64) && entry.value.len() == value_bytes, "a page held {entry:?}");
+            ensure!(
+                entry.key == key(number as u64) && entry.value.len() == value_bytes,
+                "a page held {entry:?}"
+            );
         }
 
         let body = Bytes::from(batch_body(0..batch as u64, value_bytes));
         let request = http.request(Method::POST, &format!("{BASE}/kv/batch/"), body)?;
         let entries: Vec<Entry> = http.send(request).await?.json()?;
-        ensure!(entries.len() == batch, "a batch of {batch} answered with {} entries", entries.len());
+        ensure!(
+            entries.len() == batch,
+            "a batch of {batch} answered with {} entries",
+            entries.len()
+        );
         Ok(())
     }
 
@@ -133,7 +154,11 @@ fn bytes_below(dir: &Path, extension: &str) -> u64 {
         .flatten()
         .map(|entry| match entry.metadata() {
             Ok(found) if found.is_dir() => bytes_below(&entry.path(), extension),
-            Ok(found) if entry.file_name().to_str().is_some_and(|name| name.ends_with(extension)) => found.len(),
+            Ok(found)
+                if entry.file_name().to_str().is_some_and(|name| name.ends_with(extension)) =>
+            {
+                found.len()
+            }
             _ => 0,
         })
         .sum()
@@ -145,7 +170,9 @@ pub(crate) fn binary(given: Option<&Path>) -> Result<PathBuf> {
         Some(path) => path.to_path_buf(),
         None => std::env::current_exe()?.with_file_name("kvstore"),
     };
-    path.canonicalize().with_context(|| format!("no kvstore at {}; build it, or name it with --server", path.display()))
+    path.canonicalize().with_context(|| {
+        format!("no kvstore at {}; build it, or name it with --server", path.display())
+    })
 }
 
 fn metric_sum(text: &str, name: &str) -> Option<f64> {

@@ -25,19 +25,26 @@ impl Machine {
             let line = text.lines().find_map(|line| line.strip_prefix(name))?;
             Some(line.trim_start_matches([' ', '\t', ':']).trim().to_owned())
         };
-        let memory = field("/proc/meminfo", "MemTotal").and_then(|text| text.trim_end_matches(" kB").parse::<u64>().ok());
+        let memory = field("/proc/meminfo", "MemTotal")
+            .and_then(|text| text.trim_end_matches(" kB").parse::<u64>().ok());
         Self {
             cores: std::thread::available_parallelism().map_or(1, usize::from),
-            processor: field("/proc/cpuinfo", "model name").unwrap_or_else(|| "unknown processor".to_owned()),
+            processor: field("/proc/cpuinfo", "model name")
+                .unwrap_or_else(|| "unknown processor".to_owned()),
             memory_mb: memory.unwrap_or(0) / 1024,
-            kernel: field("/proc/sys/kernel/osrelease", "").unwrap_or_else(|| "unknown kernel".to_owned()),
+            kernel: field("/proc/sys/kernel/osrelease", "")
+                .unwrap_or_else(|| "unknown kernel".to_owned()),
         }
     }
 }
 
 impl fmt::Display for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "machine: {} cores, {}, {} MB of memory, Linux {}", self.cores, self.processor, self.memory_mb, self.kernel)
+        write!(
+            f,
+            "machine: {} cores, {}, {} MB of memory, Linux {}",
+            self.cores, self.processor, self.memory_mb, self.kernel
+        )
     }
 }
 

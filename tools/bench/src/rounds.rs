@@ -42,8 +42,15 @@ impl Contender {
 }
 
 /// The same workload on each of these servers.
-pub(crate) fn on_each(load: &str, plan: Plan, servers: &[(&'static str, Server)]) -> Vec<Contender> {
-    servers.iter().map(|(peer, server)| Contender::new(peer, load, Runner::Own(*server, plan))).collect()
+pub(crate) fn on_each(
+    load: &str,
+    plan: Plan,
+    servers: &[(&'static str, Server)],
+) -> Vec<Contender> {
+    servers
+        .iter()
+        .map(|(peer, server)| Contender::new(peer, load, Runner::Own(*server, plan)))
+        .collect()
 }
 
 impl Runner {
@@ -69,7 +76,12 @@ impl Runner {
 }
 
 /// Runs the contenders in turn and adds their measurements to the report. Every second round has the reverse order.
-pub(crate) async fn alternate(contenders: &mut [Contender], connections: usize, schedule: Schedule, report: &mut Report) -> Result<()> {
+pub(crate) async fn alternate(
+    contenders: &mut [Contender],
+    connections: usize,
+    schedule: Schedule,
+    report: &mut Report,
+) -> Result<()> {
     let mut samples = vec![Vec::new(); contenders.len()];
     for round in 0..schedule.rounds {
         let mut turn: Vec<_> = contenders.iter_mut().zip(&mut samples).collect();
@@ -77,14 +89,24 @@ pub(crate) async fn alternate(contenders: &mut [Contender], connections: usize, 
             turn.reverse();
         }
         for (contender, found) in turn {
-            progress!("{} on {}, {connections} connections, round {}", contender.load, contender.peer, round + 1);
+            progress!(
+                "{} on {}, {connections} connections, round {}",
+                contender.load,
+                contender.peer,
+                round + 1
+            );
             let sample = contender.runner.run(connections, schedule.time).await;
-            found.push(sample.with_context(|| format!("{} on {} with {connections} connections", contender.load, contender.peer))?);
+            found.push(sample.with_context(|| {
+                format!("{} on {} with {connections} connections", contender.load, contender.peer)
+            })?);
         }
     }
     for (contender, found) in contenders.iter().zip(&samples) {
-        let measured = Measurement::of(&contender.load, contender.peer, connections, contender.unit, found);
-        report.measurements.push(Measurement { generator: contender.runner.generator(), ..measured });
+        let measured =
+            Measurement::of(&contender.load, contender.peer, connections, contender.unit, found);
+        report
+            .measurements
+            .push(Measurement { generator: contender.runner.generator(), ..measured });
     }
     Ok(())
 }

@@ -69,7 +69,11 @@ impl Settings {
     /// Fails if `--only` names an unknown group.
     pub(crate) fn check_only(&self, groups: &[&str]) -> Result<()> {
         for name in &self.only {
-            ensure!(groups.contains(&name.as_str()), "there is no group {name:?}; there are {}", groups.join(", "));
+            ensure!(
+                groups.contains(&name.as_str()),
+                "there is no group {name:?}; there are {}",
+                groups.join(", ")
+            );
         }
         Ok(())
     }
@@ -81,7 +85,11 @@ impl Settings {
             return Schedule { rounds: 1, time, connections: &QUICK_CONNECTIONS };
         }
         let time = Duration::from_secs(self.seconds.unwrap_or(defaults.seconds));
-        Schedule { rounds: usize::try_from(self.rounds.unwrap_or(defaults.rounds)).unwrap_or(1), time, connections: &CONNECTIONS }
+        Schedule {
+            rounds: usize::try_from(self.rounds.unwrap_or(defaults.rounds)).unwrap_or(1),
+            time,
+            connections: &CONNECTIONS,
+        }
     }
 
     pub(crate) const fn purpose(&self) -> Purpose {
@@ -91,7 +99,10 @@ impl Settings {
     /// The settings for the head of the report.
     pub(crate) fn described(&self, defaults: Defaults) -> Vec<(&'static str, String)> {
         let Schedule { rounds, time, .. } = self.schedule(defaults);
-        let mut all = vec![("rounds", rounds.to_string()), ("seconds of each", time.as_secs_f64().to_string())];
+        let mut all = vec![
+            ("rounds", rounds.to_string()),
+            ("seconds of each", time.as_secs_f64().to_string()),
+        ];
         if self.quick {
             all.push(("note", "a smoke test, whose figures are not representative".to_owned()));
         }
@@ -101,7 +112,11 @@ impl Settings {
     /// Creates the work directory, which is removed when it is dropped. File systems in memory are refused: fsync is free there.
     pub(crate) fn work_dir(&self) -> Result<TempDir> {
         let parent = self.work_dir.clone().unwrap_or_else(std::env::temp_dir);
-        ensure!(!is_in_memory(&parent)?, "{} is in memory; name a folder on a disk with --work-dir", parent.display());
+        ensure!(
+            !is_in_memory(&parent)?,
+            "{} is in memory; name a folder on a disk with --work-dir",
+            parent.display()
+        );
         tempfile::Builder::new()
             .prefix("kvstore-bench-")
             .tempdir_in(&parent)
@@ -113,7 +128,9 @@ impl Settings {
 pub(crate) fn is_in_memory(path: &Path) -> Result<bool> {
     const TMPFS: i64 = 0x0102_1994;
     const RAMFS: u32 = 0x8584_58f6;
-    let kind = rustix::fs::statfs(path).with_context(|| format!("asking for the file system of {}", path.display()))?.f_type;
+    let kind = rustix::fs::statfs(path)
+        .with_context(|| format!("asking for the file system of {}", path.display()))?
+        .f_type;
     Ok(kind == TMPFS || kind == i64::from(RAMFS))
 }
 

@@ -44,22 +44,53 @@ impl Verdict {
     }
 }
 
-const fn ratio(name: &'static str, what: &'static str, floor: f64, reach_for: Option<f64>) -> Target {
+const fn ratio(
+    name: &'static str,
+    what: &'static str,
+    floor: f64,
+    reach_for: Option<f64>,
+) -> Target {
     Target { name, what, unit: "x", bound: Bound::AtLeast, floor, reach_for }
 }
 
-const fn at_most(name: &'static str, what: &'static str, unit: &'static str, floor: f64, reach_for: Option<f64>) -> Target {
+const fn at_most(
+    name: &'static str,
+    what: &'static str,
+    unit: &'static str,
+    floor: f64,
+    reach_for: Option<f64>,
+) -> Target {
     Target { name, what, unit, bound: Bound::AtMost, floor, reach_for }
 }
 
-pub(crate) const HOT_GET_BARE: Target = ratio("hot-get-bare", "GET of a hot key, 64 connections, against the bare route", 0.75, Some(0.95));
-pub(crate) const HOT_GET_REDIS: Target = ratio("hot-get-redis", "the same against Redis GET", 0.7, Some(0.8));
-pub(crate) const PUT_64: Target =
-    ratio("put-64", "durable PUT, 64 connections, against Redis SET with appendfsync always", 0.7, Some(0.85));
-pub(crate) const PUT_1: Target = ratio("put-1", "durable PUT, 1 connection, against the same", 0.7, Some(0.85));
-pub(crate) const BATCH: Target = ratio("batch", "batches of 1,000, durable, 64 connections, items/s against Redis MSET", 0.7, Some(1.0));
-pub(crate) const PAGES: Target =
-    ratio("pages", "pages of 100, 64 connections, pages/s against the bare route's requests/s", 0.065, Some(0.12));
+pub(crate) const HOT_GET_BARE: Target = ratio(
+    "hot-get-bare",
+    "GET of a hot key, 64 connections, against the bare route",
+    0.75,
+    Some(0.95),
+);
+pub(crate) const HOT_GET_REDIS: Target =
+    ratio("hot-get-redis", "the same against Redis GET", 0.7, Some(0.8));
+pub(crate) const PUT_64: Target = ratio(
+    "put-64",
+    "durable PUT, 64 connections, against Redis SET with appendfsync always",
+    0.7,
+    Some(0.85),
+);
+pub(crate) const PUT_1: Target =
+    ratio("put-1", "durable PUT, 1 connection, against the same", 0.7, Some(0.85));
+pub(crate) const BATCH: Target = ratio(
+    "batch",
+    "batches of 1,000, durable, 64 connections, items/s against Redis MSET",
+    0.7,
+    Some(1.0),
+);
+pub(crate) const PAGES: Target = ratio(
+    "pages",
+    "pages of 100, 64 connections, pages/s against the bare route's requests/s",
+    0.065,
+    Some(0.12),
+);
 pub(crate) const COMPACTION: Target = at_most(
     "compaction",
     "p99 of PUT at half the peak rate (open loop) while 1 GiB or more is compacted, against p50",
@@ -67,42 +98,103 @@ pub(crate) const COMPACTION: Target = at_most(
     10.0,
     Some(4.0),
 );
-pub(crate) const REOPEN: Target = at_most("reopen", "reopening after kill -9 with 64 MiB of log to replay", "s", 1.0, Some(0.3));
-pub(crate) const LISTENER: Target =
-    at_most("listener", "p99 from sending a PUT to a listener that has it, at 1,000 writes a second", "ms", 20.0, Some(3.0));
-pub(crate) const LISTENERS: Target =
-    ratio("listeners", "durable PUT, 64 connections, beside 1,000 listeners with a prefix each, against none", 0.7, Some(0.9));
+pub(crate) const REOPEN: Target =
+    at_most("reopen", "reopening after kill -9 with 64 MiB of log to replay", "s", 1.0, Some(0.3));
+pub(crate) const LISTENER: Target = at_most(
+    "listener",
+    "p99 from sending a PUT to a listener that has it, at 1,000 writes a second",
+    "ms",
+    20.0,
+    Some(3.0),
+);
+pub(crate) const LISTENERS: Target = ratio(
+    "listeners",
+    "durable PUT, 64 connections, beside 1,000 listeners with a prefix each, against none",
+    0.7,
+    Some(0.9),
+);
 pub(crate) const IDLE: Target = at_most("idle", "idle memory after start", "MB", 60.0, Some(30.0));
 
-pub(crate) const CLUSTER_PUT: Target =
-    ratio("cluster-put", "durable PUT at the leader of three nodes, 64 connections, against three members of etcd", 2.0, Some(5.0));
-pub(crate) const CLUSTER_GET: Target =
-    ratio("cluster-get", "linearizable GET at a follower, 64 connections, against the same", 2.0, Some(5.0));
+pub(crate) const CLUSTER_PUT: Target = ratio(
+    "cluster-put",
+    "durable PUT at the leader of three nodes, 64 connections, against three members of etcd",
+    2.0,
+    Some(5.0),
+);
+pub(crate) const CLUSTER_GET: Target = ratio(
+    "cluster-get",
+    "linearizable GET at a follower, 64 connections, against the same",
+    2.0,
+    Some(5.0),
+);
 
-pub(crate) const IMPORT: Target = ratio("import", "import from lines of JSON, against the same batches by a bare loader", 0.8, None);
+pub(crate) const IMPORT: Target = ratio(
+    "import",
+    "import from lines of JSON, against the same batches by a bare loader",
+    0.8,
+    None,
+);
 /// 500,000 entries a second on a machine where the bare route answers 123,000 requests a second. As a ratio the target holds on
 /// machines of any speed.
-pub(crate) const EXPORT: Target = ratio("export", "export, entries/s against the bare route's requests/s over 64 connections", 4.06, None);
-pub(crate) const EXPORT_CLIENT: Target = at_most("export-client", "resident memory of the client of an export", "MB", 100.0, None);
-pub(crate) const EXPORT_SERVER: Target = at_most("export-server", "resident memory of the server of an export", "MB", 100.0, None);
-pub(crate) const BACKUP: Target =
-    at_most("backup", "what backups, one after the other, take from durable PUT, 64 connections", "%", 20.0, None);
-pub(crate) const START: Target = at_most("start", "from starting the binary to its first answer", "s", 1.0, None);
+pub(crate) const EXPORT: Target = ratio(
+    "export",
+    "export, entries/s against the bare route's requests/s over 64 connections",
+    4.06,
+    None,
+);
+pub(crate) const EXPORT_CLIENT: Target =
+    at_most("export-client", "resident memory of the client of an export", "MB", 100.0, None);
+pub(crate) const EXPORT_SERVER: Target =
+    at_most("export-server", "resident memory of the server of an export", "MB", 100.0, None);
+pub(crate) const BACKUP: Target = at_most(
+    "backup",
+    "what backups, one after the other, take from durable PUT, 64 connections",
+    "%",
+    20.0,
+    None,
+);
+pub(crate) const START: Target =
+    at_most("start", "from starting the binary to its first answer", "s", 1.0, None);
 
-pub(crate) const POSTGRES_GET: Target =
-    ratio("postgres-get", "uncached GET over PostgreSQL, 64 connections, against pgbench's prepared SELECT", 0.5, Some(0.8));
-pub(crate) const POSTGRES_CACHED_GET: Target =
-    ratio("postgres-cached-get", "cached GET (fenced), 64 connections, against redis-benchmark GET", 0.25, Some(0.4));
-pub(crate) const POSTGRES_PUT: Target =
-    ratio("postgres-put", "PUT over PostgreSQL, 64 connections, against pgbench's prepared upsert", 0.8, Some(1.5));
-pub(crate) const POSTGRES_BATCH: Target =
-    ratio("postgres-batch", "batches of 1,000 over PostgreSQL, 64 connections, items/s against the same upserts/s", 2.0, Some(5.0));
-pub(crate) const POSTGRES_HOT_PUT: Target =
-    ratio("postgres-hot-put", "PUT to one hot key, 64 connections, against pgbench's upsert of one row", 2.0, Some(5.0));
+pub(crate) const POSTGRES_GET: Target = ratio(
+    "postgres-get",
+    "uncached GET over PostgreSQL, 64 connections, against pgbench's prepared SELECT",
+    0.5,
+    Some(0.8),
+);
+pub(crate) const POSTGRES_CACHED_GET: Target = ratio(
+    "postgres-cached-get",
+    "cached GET (fenced), 64 connections, against redis-benchmark GET",
+    0.25,
+    Some(0.4),
+);
+pub(crate) const POSTGRES_PUT: Target = ratio(
+    "postgres-put",
+    "PUT over PostgreSQL, 64 connections, against pgbench's prepared upsert",
+    0.8,
+    Some(1.5),
+);
+pub(crate) const POSTGRES_BATCH: Target = ratio(
+    "postgres-batch",
+    "batches of 1,000 over PostgreSQL, 64 connections, items/s against the same upserts/s",
+    2.0,
+    Some(5.0),
+);
+pub(crate) const POSTGRES_HOT_PUT: Target = ratio(
+    "postgres-hot-put",
+    "PUT to one hot key, 64 connections, against pgbench's upsert of one row",
+    2.0,
+    Some(5.0),
+);
 
-pub(crate) const ARCHIVE_GET: Target = ratio("archive-get", "GET, 64 connections, with an archive against without", 0.95, Some(1.0));
-pub(crate) const ARCHIVE_PUT: Target =
-    ratio("archive-put", "durable PUT, 64 connections, with an archive against without", 0.95, Some(1.0));
+pub(crate) const ARCHIVE_GET: Target =
+    ratio("archive-get", "GET, 64 connections, with an archive against without", 0.95, Some(1.0));
+pub(crate) const ARCHIVE_PUT: Target = ratio(
+    "archive-put",
+    "durable PUT, 64 connections, with an archive against without",
+    0.95,
+    Some(1.0),
+);
 pub(crate) const RESTORE_S3: Target = at_most(
     "restore-s3",
     "a restore from S3 on loopback, against a copy of the files and a start that replays the same log",
@@ -110,18 +202,39 @@ pub(crate) const RESTORE_S3: Target = at_most(
     1.5,
     None,
 );
-pub(crate) const RESTORE_DIRECTORY: Target = at_most("restore-directory", "a restore from a directory, against the same", "x", 1.5, None);
+pub(crate) const RESTORE_DIRECTORY: Target =
+    at_most("restore-directory", "a restore from a directory, against the same", "x", 1.5, None);
 
-pub(crate) const LARGE_READS_DISK: Target =
-    ratio("large-reads-disk", "random reads on a disk of limited IOPS, against that limit", 0.8, Some(1.0));
-pub(crate) const LARGE_OOM: Target = at_most("large-oom", "oom_kill events of the cgroup", "", 0.0, None);
-pub(crate) const LARGE_MEMORY: Target = at_most("large-memory", "anonymous memory at its highest, against --memory-mb", "x", 1.2, None);
-pub(crate) const LARGE_GROWTH: Target =
-    at_most("large-growth", "growth of anonymous memory from the first round of a load to its last, against --memory-mb", "x", 0.05, None);
-pub(crate) const LARGE_PUT: Target =
-    ratio("large-put", "random durable PUT under the cap, against the same load on 100,000 keys", 0.25, Some(0.5));
-pub(crate) const LARGE_HOT_PUT: Target =
-    at_most("large-hot-put", "p99 of PUT to hot keys beside it, against the same beside that load", "x", 3.0, Some(1.5));
+pub(crate) const LARGE_READS_DISK: Target = ratio(
+    "large-reads-disk",
+    "random reads on a disk of limited IOPS, against that limit",
+    0.8,
+    Some(1.0),
+);
+pub(crate) const LARGE_OOM: Target =
+    at_most("large-oom", "oom_kill events of the cgroup", "", 0.0, None);
+pub(crate) const LARGE_MEMORY: Target =
+    at_most("large-memory", "anonymous memory at its highest, against --memory-mb", "x", 1.2, None);
+pub(crate) const LARGE_GROWTH: Target = at_most(
+    "large-growth",
+    "growth of anonymous memory from the first round of a load to its last, against --memory-mb",
+    "x",
+    0.05,
+    None,
+);
+pub(crate) const LARGE_PUT: Target = ratio(
+    "large-put",
+    "random durable PUT under the cap, against the same load on 100,000 keys",
+    0.25,
+    Some(0.5),
+);
+pub(crate) const LARGE_HOT_PUT: Target = at_most(
+    "large-hot-put",
+    "p99 of PUT to hot keys beside it, against the same beside that load",
+    "x",
+    3.0,
+    Some(1.5),
+);
 
 impl Target {
     /// Compares a value with the floor and the goal. NaN does not meet any.

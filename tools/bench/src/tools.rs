@@ -21,7 +21,11 @@ pub(crate) struct ToolUsage {
 }
 
 /// Runs a tool to completion within a time limit, and samples its peak RSS.
-pub(crate) async fn run_measured(name: &'static str, mut command: Command, limit: Duration) -> Result<ToolUsage> {
+pub(crate) async fn run_measured(
+    name: &'static str,
+    mut command: Command,
+    limit: Duration,
+) -> Result<ToolUsage> {
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     let started = Instant::now();
     let child = command.spawn().with_context(|| format!("starting {name}"))?;
@@ -39,7 +43,12 @@ pub(crate) async fn run_measured(name: &'static str, mut command: Command, limit
         () = sample => bail!("sampling the memory ended"),
         () = tokio::time::sleep(limit) => bail!("{name} did not end within {limit:?}"),
     };
-    ensure!(output.status.success(), "{name} failed with {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+    ensure!(
+        output.status.success(),
+        "{name} failed with {}: {}",
+        output.status,
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     Ok(ToolUsage { took: started.elapsed(), peak_resident: peak })
 }
 
@@ -47,11 +56,17 @@ pub(crate) async fn run_measured(name: &'static str, mut command: Command, limit
 pub(crate) async fn run_tool(name: &str, mut command: Command, limit: Duration) -> Result<String> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let child = command.spawn().with_context(|| format!("starting {name}; is it installed?"))?;
-    let output =
-        tokio::time::timeout(limit, child.wait_with_output()).await.with_context(|| format!("{name} did not end within {limit:?}"))??;
+    let output = tokio::time::timeout(limit, child.wait_with_output())
+        .await
+        .with_context(|| format!("{name} did not end within {limit:?}"))??;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if !output.status.success() {
-        bail!("{name} failed with {}: {} {}", output.status, stdout.trim(), String::from_utf8_lossy(&output.stderr).trim());
+        bail!(
+            "{name} failed with {}: {} {}",
+            output.status,
+            stdout.trim(),
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
     }
     Ok(stdout)
 }

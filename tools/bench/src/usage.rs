@@ -39,7 +39,12 @@ impl Meter {
         let server = ProcessTime::of(self.pid)?.own.saturating_sub(self.server);
         let ProcessMemory { resident, anonymous } = ProcessMemory::of(self.pid)?;
         let cores = |time: Duration| time.as_secs_f64() / elapsed;
-        Ok(Usage { server_cores: cores(server), generator_cores: cores(generator), resident, anonymous })
+        Ok(Usage {
+            server_cores: cores(server),
+            generator_cores: cores(generator),
+            resident,
+            anonymous,
+        })
     }
 }
 
@@ -73,7 +78,8 @@ impl ProcessTime {
         let (_, after) = stat.rsplit_once(") ")?;
         let fields: Vec<&str> = after.split_whitespace().collect();
         let sum = |first: usize| -> Option<Duration> {
-            let ticks: u64 = fields.get(first)?.parse::<u64>().ok()? + fields.get(first + 1)?.parse::<u64>().ok()?;
+            let ticks: u64 = fields.get(first)?.parse::<u64>().ok()?
+                + fields.get(first + 1)?.parse::<u64>().ok()?;
             Some(Duration::from_secs_f64(ticks as f64 / ticks_per_second as f64))
         };
         Some(Self { own: sum(11)?, children: sum(13)? })
@@ -97,7 +103,10 @@ impl ProcessMemory {
     }
 
     fn parse(status: &str) -> Option<Self> {
-        Some(Self { resident: kib_field(status, "VmRSS:")?, anonymous: kib_field(status, "RssAnon:")? })
+        Some(Self {
+            resident: kib_field(status, "VmRSS:")?,
+            anonymous: kib_field(status, "RssAnon:")?,
+        })
     }
 }
 
@@ -119,7 +128,10 @@ mod tests {
     #[test]
     fn memory_is_read_from_a_status_file() {
         let status = "Name:\tx\nVmRSS:\t    2048 kB\nRssAnon:\t    1024 kB\nRssFile:\t 1024 kB\n";
-        assert_eq!(ProcessMemory::parse(status), Some(ProcessMemory { resident: 2 << 20, anonymous: 1 << 20 }));
+        assert_eq!(
+            ProcessMemory::parse(status),
+            Some(ProcessMemory { resident: 2 << 20, anonymous: 1 << 20 })
+        );
         assert_eq!(ProcessMemory::parse("Name:\tx\n"), None);
     }
 
@@ -133,7 +145,10 @@ mod tests {
     fn times_are_found_behind_a_name_with_spaces() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194304 100 0 0 0 150 50 20 10 20 0 9 0 100 1000 50";
         let seconds = |seconds: f64| Duration::from_secs_f64(seconds);
-        assert_eq!(ProcessTime::parse(stat, 100), Some(ProcessTime { own: seconds(2.0), children: seconds(0.3) }));
+        assert_eq!(
+            ProcessTime::parse(stat, 100),
+            Some(ProcessTime { own: seconds(2.0), children: seconds(0.3) })
+        );
         assert_eq!(ProcessTime::parse("7 (a) S 1", 100), None);
     }
 

@@ -33,7 +33,8 @@ pub(crate) fn keys() -> u64 {
 }
 
 /// The letters of values, which need no escapes in JSON.
-pub(crate) const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+pub(crate) const ALPHABET: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// A 16-byte key in the format of redis-benchmark.
 pub(crate) fn key(number: u64) -> String {
@@ -75,7 +76,12 @@ pub(crate) fn batch_body(numbers: impl Iterator<Item = u64>, value_bytes: usize)
     for (position, number) in numbers.enumerate() {
         let comma = if position == 0 { "" } else { "," };
         // Writing to a String can't fail.
-        let _ = write!(body, r#"{comma}{{"key":"{}","value":"{}"}}"#, key(number), value(number, value_bytes));
+        let _ = write!(
+            body,
+            r#"{comma}{{"key":"{}","value":"{}"}}"#,
+            key(number),
+            value(number, value_bytes)
+        );
     }
     body.push_str("]}");
     body

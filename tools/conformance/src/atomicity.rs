@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
 use kvstore_types::{
-    Entry, Header, IdempotencyRecord, Item, Key, KeyRange, Kind, Outcome, RangeQuery, Revision, Timestamp, Value, WriteBatch, evaluate,
-    limits::BATCH_ITEMS_MAX,
+    Entry, Header, IdempotencyRecord, Item, Key, KeyRange, Kind, Outcome, RangeQuery, Revision,
+    Timestamp, Value, WriteBatch, evaluate, limits::BATCH_ITEMS_MAX,
 };
 
 use super::{
@@ -30,13 +30,22 @@ async fn a_batch_is_applied_as_a_whole(bed: TestStore) -> Result<(), Stop> {
     let items = vec![put("new", "a"), put("old", "b"), delete("gone"), delete("never")];
     let done = bed.apply(items).await?;
     let kinds: Vec<_> = done.items.iter().map(|item| item.kind).collect();
-    ensure_eq!(kinds, vec![Kind::Created, Kind::Updated, Kind::Deleted, Kind::Missing], "the kinds in the order of the items");
+    ensure_eq!(
+        kinds,
+        vec![Kind::Created, Kind::Updated, Kind::Deleted, Kind::Missing],
+        "the kinds in the order of the items"
+    );
     let read = bed.get_many(&["new", "old", "gone", "never"]).await?;
-    let headers: Vec<_> = read.iter().map(|entry| entry.as_ref().map(|entry| entry.header)).collect();
+    let headers: Vec<_> =
+        read.iter().map(|entry| entry.as_ref().map(|entry| entry.header)).collect();
     let told: Vec<_> = done.items.iter().map(|item| item.header).collect();
     ensure_eq!(headers, told, "the headers read against those acknowledged");
     for header in headers.into_iter().flatten() {
-        ensure_eq!((header.revision, header.updated_at), (done.revision, done.stamp), "revision and stamp are the batch's");
+        ensure_eq!(
+            (header.revision, header.updated_at),
+            (done.revision, done.stamp),
+            "revision and stamp are the batch's"
+        );
     }
     Ok(())
 }
@@ -45,7 +54,11 @@ async fn a_failed_condition_leaves_the_whole_batch_undone(bed: TestStore) -> Res
     bed.put("kept", "1").await?;
     bed.put("guard", "1").await?;
     let before = bed.contents().await?;
-    for failing in [if_absent(put("guard", "2")), if_present(put("none", "2")), at(Revision(u64::MAX), delete("guard"))] {
+    for failing in [
+        if_absent(put("guard", "2")),
+        if_present(put("none", "2")),
+        at(Revision(u64::MAX), delete("guard")),
+    ] {
         // The failing item comes first, last and between: none of the others may slip through.
         let others = [put("kept", "2"), put("fresh", "2"), delete("kept")];
         for position in 0..=2 {
@@ -53,21 +66,32 @@ async fn a_failed_condition_leaves_the_whole_batch_undone(bed: TestStore) -> Res
             items.dedup_by(|a, b| a.key == b.key);
             items.insert(position.min(items.len()), failing.clone());
             refused(bed.write(items).await?)?;
-            ensure_eq!(bed.contents().await?, before, "the contents after a batch that failed at {position}");
+            ensure_eq!(
+                bed.contents().await?,
+                before,
+                "the contents after a batch that failed at {position}"
+            );
         }
     }
     Ok(())
 }
 
 async fn the_largest_batch_is_applied(bed: TestStore) -> Result<(), Stop> {
-    let items: Vec<_> = (0..BATCH_ITEMS_MAX).map(|number| put(&format!("key-{number:05}"), number.to_string())).collect();
+    let items: Vec<_> = (0..BATCH_ITEMS_MAX)
+        .map(|number| put(&format!("key-{number:05}"), number.to_string()))
+        .collect();
     let done = bed.apply(items).await?;
     ensure_eq!(done.items.len(), BATCH_ITEMS_MAX, "outcomes");
     let contents = bed.contents().await?;
     ensure_eq!(contents.len(), BATCH_ITEMS_MAX, "entries");
     for (number, entry) in contents.iter().enumerate() {
         ensure_eq!(entry.key.as_str(), format!("key-{number:05}"), "the key at {number}");
-        ensure_eq!(entry.value.as_deref(), Some(number.to_string().as_bytes()), "the value of {}", entry.key);
+        ensure_eq!(
+            entry.value.as_deref(),
+            Some(number.to_string().as_bytes()),
+            "the value of {}",
+            entry.key
+        );
         ensure_eq!(entry.header.revision, done.revision, "the revision of {}", entry.key);
     }
     Ok(())
@@ -79,19 +103,32 @@ const SHARED: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 /// Writes the number of the round under all shared keys; one more key is there in even rounds alone.
 async fn write_round(bed: TestStore, round: u64) -> Result<(), Stop> {
     let mut items: Vec<_> = SHARED.iter().map(|key| put(key, round.to_string())).collect();
-    items.push(if round.is_multiple_of(2) { put("even", round.to_string()) } else { delete("even") });
+    items.push(if round.is_multiple_of(2) {
+        put("even", round.to_string())
+    } else {
+        delete("even")
+    });
     bed.apply(items).await.map(drop)
 }
 
 /// What a reader found in one snapshot: all of a batch, or nothing of it.
-fn check_snapshot<'a>(values: impl IntoIterator<Item = (&'a str, Option<(Revision, Vec<u8>)>)>) -> Result<Option<Revision>, Stop> {
+fn check_snapshot<'a>(
+    values: impl IntoIterator<Item = (&'a str, Option<(Revision, Vec<u8>)>)>,
+) -> Result<Option<Revision>, Stop> {
     let found: BTreeMap<_, _> = values.into_iter().collect();
     let first = found.get("a").cloned().flatten();
     for key in SHARED {
-        ensure_eq!(found.get(key).cloned().flatten(), first, "{key} in one snapshot with a, all of it: {found:?}");
+        ensure_eq!(
+            found.get(key).cloned().flatten(),
+            first,
+            "{key} in one snapshot with a, all of it: {found:?}"
+        );
     }
     let even = found.get("even").cloned().flatten();
-    let round = first.as_ref().map(|(_, value)| String::from_utf8_lossy(value).parse::<u64>()).transpose()?;
+    let round = first
+        .as_ref()
+        .map(|(_, value)| String::from_utf8_lossy(value).parse::<u64>())
+        .transpose()?;
     let expected = first.clone().filter(|_| round.is_some_and(|round| round % 2 == 0));
     ensure_eq!(even, expected, "the key that only even rounds hold, in round {round:?}");
     Ok(first.map(|(revision, _)| revision))
@@ -103,7 +140,9 @@ async fn readers_see_no_part_of_a_batch(bed: TestStore) -> Result<(), Stop> {
     let mut writing = bed.keep_writing(write_round);
     while writing.next_look().is_some() {
         let read = bed.get_many(&keys).await?;
-        let states = read.into_iter().map(|entry| entry.map(|entry| (entry.header.revision, entry.value.unwrap_or_default().to_vec())));
+        let states = read.into_iter().map(|entry| {
+            entry.map(|entry| (entry.header.revision, entry.value.unwrap_or_default().to_vec()))
+        });
         if bed.has_common_snapshot() {
             let revision = check_snapshot(keys.iter().copied().zip(states))?.unwrap_or(last);
             ensure!(revision >= last, "a later read showed revision {revision} after {last}");
@@ -118,21 +157,25 @@ async fn readers_see_no_part_of_a_batch(bed: TestStore) -> Result<(), Stop> {
 /// Checks all that is there, in both directions.
 async fn pages_are_whole(bed: &TestStore) -> Result<(), Stop> {
     for reverse in [false, true] {
-        let page = bed.read_range(&RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) }).await?;
+        let page =
+            bed.read_range(&RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) }).await?;
         check_page(&page.entries)?;
     }
     Ok(())
 }
 
 fn check_page(entries: &[Entry]) -> Result<(), Stop> {
-    let state = |entry: &Entry| (entry.header.revision, entry.value.clone().unwrap_or_default().to_vec());
+    let state =
+        |entry: &Entry| (entry.header.revision, entry.value.clone().unwrap_or_default().to_vec());
     check_snapshot(entries.iter().map(|entry| (entry.key.as_str(), Some(state(entry))))).map(drop)
 }
 
 async fn pages_show_no_part_of_a_batch(bed: TestStore) -> Result<(), Stop> {
     let mut writing = bed.keep_writing(write_round);
     while let Some(number) = writing.next_look() {
-        let page = bed.read_range(&RangeQuery { reverse: number % 2 == 1, ..RangeQuery::of(KeyRange::all()) }).await?;
+        let page = bed
+            .read_range(&RangeQuery { reverse: number % 2 == 1, ..RangeQuery::of(KeyRange::all()) })
+            .await?;
         if bed.has_common_snapshot() {
             check_page(&page.entries)?;
         }
@@ -152,7 +195,8 @@ struct Model {
 impl Model {
     /// Evaluates a batch under the revision and stamp that the store says it gave it.
     fn write(&mut self, batch: &WriteBatch, revision: Revision, stamp: Timestamp) -> Outcome {
-        let current: Vec<_> = batch.items().iter().map(|item| self.headers.get(item.key.as_str()).copied()).collect();
+        let current: Vec<_> =
+            batch.items().iter().map(|item| self.headers.get(item.key.as_str()).copied()).collect();
         let record = batch.idempotency().and_then(|(key, _)| self.records.get(key.as_str()));
         // Nothing is patched here, so no value is asked for.
         let no_value = |_: &Key| Ok::<_, Infallible>(Value::default());
@@ -180,7 +224,10 @@ async fn outcomes_are_those_of_evaluate(bed: TestStore) -> Result<(), Stop> {
         (vec![put("a", "2")], Some("one")),
         (vec![if_absent(put("a", "2")), put("b", "2")], None),
         (vec![if_present(put("a", "2")), put_ttl("b", "2", 5)], Some("two")),
-        (vec![at(r(u64::MAX), put("a", "3")), if_absent(put("b", "3")), if_present(delete("c"))], Some("three")),
+        (
+            vec![at(r(u64::MAX), put("a", "3")), if_absent(put("b", "3")), if_present(delete("c"))],
+            Some("three"),
+        ),
         (vec![delete("c"), delete("a")], Some("three")),
         (vec![delete("c"), delete("a")], Some("three")),
         (vec![delete("c"), delete("a")], None),
@@ -198,7 +245,11 @@ async fn outcomes_are_those_of_evaluate(bed: TestStore) -> Result<(), Stop> {
         };
         ensure_eq!(outcome, model.write(&batch, revision, stamp), "the outcome of step {step}");
         for key in ["a", "b", "c"] {
-            ensure_eq!(bed.header(key).await?, model.headers.get(key).copied(), "the header of {key} after step {step}");
+            ensure_eq!(
+                bed.header(key).await?,
+                model.headers.get(key).copied(),
+                "the header of {key} after step {step}"
+            );
         }
     }
     Ok(())
@@ -207,11 +258,23 @@ async fn outcomes_are_those_of_evaluate(bed: TestStore) -> Result<(), Stop> {
 async fn a_write_is_ordered_after_those_acknowledged_before_it(bed: TestStore) -> Result<(), Stop> {
     let mut last = bed.put("key", "0").await?;
     for round in 1..=50_u64 {
-        let others = bed.race(4, |bed, task| async move { bed.put(&format!("other-{task}"), "x").await }).await?;
+        let others = bed
+            .race(4, |bed, task| async move { bed.put(&format!("other-{task}"), "x").await })
+            .await?;
         ensure_eq!(others.len(), 4, "the other writers' answers");
         let header = bed.put("key", round.to_string()).await?;
-        ensure!(header.revision > last.revision, "revision {} came after {}", header.revision, last.revision);
-        ensure!(header.updated_at > last.updated_at, "stamp {:?} came after {:?}", header.updated_at, last.updated_at);
+        ensure!(
+            header.revision > last.revision,
+            "revision {} came after {}",
+            header.revision,
+            last.revision
+        );
+        ensure!(
+            header.updated_at > last.updated_at,
+            "stamp {:?} came after {:?}",
+            header.updated_at,
+            last.updated_at
+        );
         ensure_eq!(header.version, last.version + 1, "the version after round {round}");
         last = header;
     }
@@ -224,10 +287,20 @@ async fn crossing_batches_are_applied_one_after_the_other(bed: TestStore) -> Res
             let mut revisions = Vec::new();
             for round in 0..20 {
                 let value = format!("{task}-{round}");
-                let (first, second) = if task % 2 == 0 { ("left", "right") } else { ("right", "left") };
-                let done = applied(bed.write(vec![put(first, value.clone()), put(second, value)]).await?)?;
-                let versions: Vec<_> = done.items.iter().filter_map(|item| item.header).map(|header| header.version).collect();
-                ensure!(versions.len() == 2 && versions[0] == versions[1], "both keys were written by the same batches: {versions:?}");
+                let (first, second) =
+                    if task % 2 == 0 { ("left", "right") } else { ("right", "left") };
+                let done =
+                    applied(bed.write(vec![put(first, value.clone()), put(second, value)]).await?)?;
+                let versions: Vec<_> = done
+                    .items
+                    .iter()
+                    .filter_map(|item| item.header)
+                    .map(|header| header.version)
+                    .collect();
+                ensure!(
+                    versions.len() == 2 && versions[0] == versions[1],
+                    "both keys were written by the same batches: {versions:?}"
+                );
                 revisions.push((versions[0], done.revision));
             }
             Ok(revisions)
@@ -237,9 +310,13 @@ async fn crossing_batches_are_applied_one_after_the_other(bed: TestStore) -> Res
     order.sort_unstable();
     let versions: Vec<_> = order.iter().map(|(version, _)| *version).collect();
     ensure_eq!(versions, (1..=240).collect::<Vec<u64>>(), "each batch was one update of both keys");
-    ensure!(order.windows(2).all(|pair| pair[0].1 < pair[1].1), "revisions grow with versions: {order:?}");
+    ensure!(
+        order.windows(2).all(|pair| pair[0].1 < pair[1].1),
+        "revisions grow with versions: {order:?}"
+    );
     let read = bed.get_many(&["left", "right"]).await?;
-    let ends: Vec<_> = read.into_iter().flatten().map(|entry| (entry.header, entry.value)).collect();
+    let ends: Vec<_> =
+        read.into_iter().flatten().map(|entry| (entry.header, entry.value)).collect();
     ensure!(ends.len() == 2 && ends[0] == ends[1], "both keys end with the last batch: {ends:?}");
     Ok(())
 }

@@ -38,7 +38,10 @@ fn follow(rebuilt: &mut BTreeMap<Key, Entry>, events: Vec<ChangeEvent>) -> Resul
     for event in events {
         match event {
             ChangeEvent::Put(entry) => drop(rebuilt.insert(entry.key.clone(), entry)),
-            ChangeEvent::Deleted { key, .. } => ensure!(rebuilt.remove(&key).is_some(), "{key} was deleted, and had not been told of"),
+            ChangeEvent::Deleted { key, .. } => ensure!(
+                rebuilt.remove(&key).is_some(),
+                "{key} was deleted, and had not been told of"
+            ),
             ChangeEvent::Expired { key, revision } => {
                 let expired = rebuilt.remove(&key).map(|entry| entry.header.revision);
                 ensure_eq!(expired, Some(revision), "the revision of {key}, which has expired");
@@ -48,12 +51,19 @@ fn follow(rebuilt: &mut BTreeMap<Key, Entry>, events: Vec<ChangeEvent>) -> Resul
     Ok(())
 }
 
-async fn changes_rebuild_the_store_over_restarts_and_a_crash(mut bed: TestStore) -> Result<(), Stop> {
+async fn changes_rebuild_the_store_over_restarts_and_a_crash(
+    mut bed: TestStore,
+) -> Result<(), Stop> {
     let (mut place, mut rebuilt) = (now(&bed)?, BTreeMap::new());
     for round in 0..60_usize {
         let key = |number: usize| format!("k{:02}", (round * 7 + number) % 23);
         let large = pattern(if round % 10 == 3 { 300_000 } else { 50 });
-        bed.apply(vec![put(&key(0), large), put(&key(1), format!("{round}")), put_ttl(&key(2), "mortal", 5)]).await?;
+        bed.apply(vec![
+            put(&key(0), large),
+            put(&key(1), format!("{round}")),
+            put_ttl(&key(2), "mortal", 5),
+        ])
+        .await?;
         bed.write(vec![delete(&key(0)), delete("absent")]).await?;
         if round % 20 == 7 {
             bed = bed.reopen().await?;
@@ -80,7 +90,9 @@ async fn changes_rebuild_the_store_over_restarts_and_a_crash(mut bed: TestStore)
     Ok(())
 }
 
-async fn pages_of_changes_end_between_batches_and_move_on_where_nothing_matches(bed: TestStore) -> Result<(), Stop> {
+async fn pages_of_changes_end_between_batches_and_move_on_where_nothing_matches(
+    bed: TestStore,
+) -> Result<(), Stop> {
     let begin = now(&bed)?;
     for batch in 0..3 {
         bed.apply((0..4).map(|item| put(&format!("{batch}/{item}"), "v")).collect()).await?;
@@ -88,20 +100,37 @@ async fn pages_of_changes_end_between_batches_and_move_on_where_nothing_matches(
     let mut place = begin;
     for batch in 0..3 {
         let page = read(&bed, FeedQuery { limit: 1, ..after(place) }).await?;
-        let key = |event: &ChangeEvent| if let ChangeEvent::Put(entry) = event { entry.key.to_string() } else { String::new() };
+        let key = |event: &ChangeEvent| {
+            if let ChangeEvent::Put(entry) = event { entry.key.to_string() } else { String::new() }
+        };
         let expected: Vec<_> = (0..4).map(|item| format!("{batch}/{item}")).collect();
-        ensure_eq!(page.events.iter().map(key).collect::<Vec<_>>(), expected, "a page of batch {batch}");
+        ensure_eq!(
+            page.events.iter().map(key).collect::<Vec<_>>(),
+            expected,
+            "a page of batch {batch}"
+        );
         place = page.next;
     }
-    let one = read(&bed, FeedQuery { prefix: "1/".into(), projection: Projection::Header, ..after(begin) }).await?;
-    let is_header = |event: &ChangeEvent| matches!(event, ChangeEvent::Put(entry) if entry.value.is_none());
-    ensure!(one.events.len() == 4 && one.events.iter().all(is_header), "headers of one prefix: {:?}", one.events);
+    let one = read(
+        &bed,
+        FeedQuery { prefix: "1/".into(), projection: Projection::Header, ..after(begin) },
+    )
+    .await?;
+    let is_header =
+        |event: &ChangeEvent| matches!(event, ChangeEvent::Put(entry) if entry.value.is_none());
+    ensure!(
+        one.events.len() == 4 && one.events.iter().all(is_header),
+        "headers of one prefix: {:?}",
+        one.events
+    );
     let none = read(&bed, FeedQuery { prefix: "none".into(), ..after(begin) }).await?;
     ensure_eq!((none.events, none.next), (Vec::new(), place), "where nothing matches");
     Ok(())
 }
 
-async fn an_expiry_is_told_also_where_the_key_was_written_again(bed: TestStore) -> Result<(), Stop> {
+async fn an_expiry_is_told_also_where_the_key_was_written_again(
+    bed: TestStore,
+) -> Result<(), Stop> {
     let begin = now(&bed)?;
     bed.apply(vec![put_ttl("lease", "first", 1)]).await?;
     bed.advance(2);
@@ -133,7 +162,8 @@ async fn changes_that_are_waited_for_come(bed: TestStore) -> Result<(), Stop> {
     ensure_eq!(page.events.len(), 1, "changes");
     // Who gives up knows up to where there was nothing.
     bed.put("other", "v").await?;
-    let none = wait(FeedQuery { after: page.next, ..query.clone() }, Duration::from_millis(20)).await??;
+    let none =
+        wait(FeedQuery { after: page.next, ..query.clone() }, Duration::from_millis(20)).await??;
     ensure_eq!((none.events, none.next), (Vec::new(), now(&bed)?), "after the wait");
     // A shutdown waits for nobody.
     let waits = wait(FeedQuery { after: none.next, ..query }, LONG);

@@ -21,7 +21,11 @@ impl<E: std::error::Error> From<E> for Stop {
 pub(super) fn brief(value: &impl std::fmt::Debug) -> String {
     const SHOWN: usize = 600;
     let text = format!("{value:?}");
-    if text.len() <= SHOWN { text } else { format!("{}... ({} bytes)", text.chars().take(SHOWN).collect::<String>(), text.len()) }
+    if text.len() <= SHOWN {
+        text
+    } else {
+        format!("{}... ({} bytes)", text.chars().take(SHOWN).collect::<String>(), text.len())
+    }
 }
 
 macro_rules! ensure {

@@ -24,17 +24,36 @@ async fn checkpoint(bed: &TestStore) -> Result<Checkpoint, Stop> {
     }
 }
 
-async fn a_checkpoint_holds_what_was_acknowledged_and_lies_still(bed: TestStore) -> Result<(), Stop> {
-    let once = vec![put("small", "1"), put("large", pattern(50_000)), put_ttl("mortal", pattern(5000), 1_000)];
+async fn a_checkpoint_holds_what_was_acknowledged_and_lies_still(
+    bed: TestStore,
+) -> Result<(), Stop> {
+    let once = vec![
+        put("small", "1"),
+        put("large", pattern(50_000)),
+        put_ttl("mortal", pattern(5000), 1_000),
+    ];
     bed.write_once(once.clone(), "once").await?;
     bed.apply(vec![put("small", "2"), put("gone", "1")]).await?;
     bed.delete("gone").await?;
     let (before, revision) = (bed.contents().await?, bed.store.applied_revision());
     let made = checkpoint(&bed).await?;
-    ensure!(made.position().revision >= revision, "it says that it ends at {}, and {revision} was applied", made.position().revision);
-    ensure!(!made.identity().is_empty() && !made.files().is_empty(), "it names its store and its files");
+    ensure!(
+        made.position().revision >= revision,
+        "it says that it ends at {}, and {revision} was applied",
+        made.position().revision
+    );
+    ensure!(
+        !made.identity().is_empty() && !made.files().is_empty(),
+        "it names its store and its files"
+    );
 
-    bed.apply(vec![put("small", "3"), put("large", pattern(9_000)), put("late", "1"), delete("mortal")]).await?;
+    bed.apply(vec![
+        put("small", "3"),
+        put("large", pattern(9_000)),
+        put("late", "1"),
+        delete("mortal"),
+    ])
+    .await?;
     for file in made.files() {
         let mut bytes = Vec::new();
         made.open(file)?.read_to_end(&mut bytes)?;
@@ -43,9 +62,17 @@ async fn a_checkpoint_holds_what_was_acknowledged_and_lies_still(bed: TestStore)
     let copy = bed.copy(made).await?;
     ensure_eq!(copy.contents().await?, before, "the contents of the copy");
     ensure_eq!(copy.store.applied_revision(), revision, "its revision");
-    ensure_eq!(copy.write_once(once.clone(), "once").await?, bed.write_once(once, "once").await?, "the answer to a repeat");
+    ensure_eq!(
+        copy.write_once(once.clone(), "once").await?,
+        bed.write_once(once, "once").await?,
+        "the answer to a repeat"
+    );
     ensure!(copy.put("small", "4").await?.revision > revision, "it can be written");
-    ensure_eq!(bed.value("small").await?.as_deref(), Some(&b"3"[..]), "the store that it was taken from");
+    ensure_eq!(
+        bed.value("small").await?.as_deref(),
+        Some(&b"3"[..]),
+        "the store that it was taken from"
+    );
     Ok(())
 }
 
@@ -66,9 +93,14 @@ async fn a_checkpoint_taken_under_writes_is_one_state(bed: TestStore) -> Result<
         let copy = bed.copy(checkpoint(&bed).await?).await?;
         let found = copy.get_many(&["left", "right"]).await?;
         let [left, right] = [0, 1].map(|at| found.get(at).and_then(Option::as_ref));
-        ensure!(revision(left) >= before, "look {look} misses {before:?}, which was acknowledged: {left:?}");
+        ensure!(
+            revision(left) >= before,
+            "look {look} misses {before:?}, which was acknowledged: {left:?}"
+        );
         ensure_eq!(revision(left), revision(right), "revisions of one batch in look {look}");
-        let value = |entry: Option<&Entry>| entry.and_then(|entry| entry.value.as_ref()?.get(..8).map(<[u8]>::to_vec));
+        let value = |entry: Option<&Entry>| {
+            entry.and_then(|entry| entry.value.as_ref()?.get(..8).map(<[u8]>::to_vec))
+        };
         ensure_eq!(value(left), value(right), "values of one batch in look {look}");
     }
     writing.end().await

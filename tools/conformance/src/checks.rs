@@ -1,11 +1,17 @@
 //! Cases of C28 and C29: media types, items that only check, and updates that leave the expiry.
 
-use kvstore_types::{Condition, Consistency, Item, ItemOutcome, Kind, MediaType, Mutation, Outcome, Projection, Value};
+use kvstore_types::{
+    Condition, Consistency, Item, ItemOutcome, Kind, MediaType, Mutation, Outcome, Projection,
+    Value,
+};
 
 use super::{
     Stop,
     check::{cases, ensure, ensure_eq},
-    test_store::{TestStore, applied, at, delete, if_absent, if_present, key_of, pattern, put, put_ttl, refused},
+    test_store::{
+        TestStore, applied, at, delete, if_absent, if_present, key_of, pattern, put, put_ttl,
+        refused,
+    },
 };
 
 cases! {
@@ -32,25 +38,46 @@ async fn a_media_type_comes_back_with_its_value(bed: TestStore) -> Result<(), St
     for (round, size) in [2, 5_000, 0, 70_000].into_iter().enumerate() {
         for media_type in types {
             let value = typed(pattern(size), media_type)?;
-            bed.apply(vec![Item { mutation: Mutation::Put { value: value.clone(), ttl: None }, ..put("key", "") }]).await?;
+            bed.apply(vec![Item {
+                mutation: Mutation::Put { value: value.clone(), ttl: None },
+                ..put("key", "")
+            }])
+            .await?;
             let what = format!("{media_type:?} of {size} bytes in round {round}");
             for look in 0..2 {
-                let entry = bed.get("key").await?.ok_or_else(|| Stop::Failed("the key is gone".into()))?;
-                ensure_eq!((entry.value, &entry.media_type), (Some(value.bytes.clone()), &value.media_type), "look {look} at {what}");
+                let entry =
+                    bed.get("key").await?.ok_or_else(|| Stop::Failed("the key is gone".into()))?;
+                ensure_eq!(
+                    (entry.value, &entry.media_type),
+                    (Some(value.bytes.clone()), &value.media_type),
+                    "look {look} at {what}"
+                );
             }
             let many = bed.get_many(&["key"]).await?.into_iter().flatten().next();
-            ensure_eq!(many.and_then(|entry| entry.media_type), value.media_type.clone(), "a read of many, {what}");
+            ensure_eq!(
+                many.and_then(|entry| entry.media_type),
+                value.media_type.clone(),
+                "a read of many, {what}"
+            );
             ensure_eq!(
                 bed.contents().await?.first().and_then(|entry| entry.media_type.clone()),
                 value.media_type.clone(),
                 "a page, {what}"
             );
-            let header = bed.store.read(&key_of("key")?, Projection::Header, Consistency::Linearizable).await?;
-            ensure_eq!(header.and_then(|entry| entry.media_type), value.media_type.clone(), "a read of the header, {what}");
+            let header = bed
+                .store
+                .read(&key_of("key")?, Projection::Header, Consistency::Linearizable)
+                .await?;
+            ensure_eq!(
+                header.and_then(|entry| entry.media_type),
+                value.media_type.clone(),
+                "a read of the header, {what}"
+            );
         }
     }
     let value = typed(b"1".to_vec(), Some("a/b"))?;
-    bed.apply(vec![Item { mutation: Mutation::Put { value, ttl: None }, ..put("kept", "") }]).await?;
+    bed.apply(vec![Item { mutation: Mutation::Put { value, ttl: None }, ..put("kept", "") }])
+        .await?;
     if let Some(bed) = bed.reopen_if_kept().await? {
         let kept = bed.get("kept").await?.and_then(|entry| entry.media_type);
         ensure_eq!(kept.as_ref().map(MediaType::as_str), Some("a/b"), "after a reopening");
@@ -61,42 +88,70 @@ async fn a_media_type_comes_back_with_its_value(bed: TestStore) -> Result<(), St
 async fn a_check_holds_or_stops_its_batch(bed: TestStore) -> Result<(), Stop> {
     let there = bed.put("there", "1").await?;
     let checked = ItemOutcome { kind: Kind::Checked, header: None };
-    let holds = [at(there.revision, check("there")), if_present(check("there")), if_absent(check("none"))];
+    let holds =
+        [at(there.revision, check("there")), if_present(check("there")), if_absent(check("none"))];
     for (number, item) in holds.into_iter().enumerate() {
         let name = format!("new-{number}");
-        ensure_eq!(applied(bed.write(vec![item.clone(), put(&name, "1")]).await?)?.items[0], checked, "check {number}");
+        ensure_eq!(
+            applied(bed.write(vec![item.clone(), put(&name, "1")]).await?)?.items[0],
+            checked,
+            "check {number}"
+        );
         ensure_eq!(bed.write(vec![item]).await?, Outcome::Unchanged, "check {number} alone");
         ensure!(bed.get(&name).await?.is_some(), "what stands beside check {number} is stored");
     }
     let before = bed.contents().await?;
-    for (number, item) in [if_absent(check("there")), if_present(check("none"))].into_iter().enumerate() {
+    for (number, item) in
+        [if_absent(check("there")), if_present(check("none"))].into_iter().enumerate()
+    {
         let failed = refused(bed.write(vec![put("beside", "1"), item]).await?)?;
-        ensure_eq!(failed.first().map(|failed| failed.index), Some(1), "the check that failed, {number}");
+        ensure_eq!(
+            failed.first().map(|failed| failed.index),
+            Some(1),
+            "the check that failed, {number}"
+        );
     }
     ensure_eq!(bed.contents().await?, before, "the contents after failed checks");
     Ok(())
 }
 
 async fn a_check_changes_nothing_of_its_key(bed: TestStore) -> Result<(), Stop> {
-    let typed = Mutation::Put { value: typed(pattern(9_000), Some("a/b"))?, ttl: kvstore_types::Ttl::from_seconds(1_000).ok() };
+    let typed = Mutation::Put {
+        value: typed(pattern(9_000), Some("a/b"))?,
+        ttl: kvstore_types::Ttl::from_seconds(1_000).ok(),
+    };
     bed.apply(vec![Item { mutation: typed, ..put("key", "") }]).await?;
     let before = bed.get("key").await?;
     for round in 0..5 {
         bed.apply(vec![if_present(check("key")), put("other", round.to_string())]).await?;
         ensure_eq!(bed.get("key").await?, before, "the key after check {round}");
-        ensure_eq!(bed.get_many(&["key"]).await?, vec![before.clone()], "a read of many after check {round}");
+        ensure_eq!(
+            bed.get_many(&["key"]).await?,
+            vec![before.clone()],
+            "a read of many after check {round}"
+        );
     }
     // In a group with other writes of the same key it is what they leave.
     bed.race(8, |bed, task| async move {
-        let items = if task % 2 == 0 { vec![if_present(check("key")), put(&format!("by-{task}"), "1")] } else { vec![put("key", "new")] };
+        let items = if task % 2 == 0 {
+            vec![if_present(check("key")), put(&format!("by-{task}"), "1")]
+        } else {
+            vec![put("key", "new")]
+        };
         bed.apply(items).await
     })
     .await?;
-    ensure_eq!(bed.value("key").await?, Some(b"new".to_vec()), "the key after a race of checks and writes");
+    ensure_eq!(
+        bed.value("key").await?,
+        Some(b"new".to_vec()),
+        "the key after a race of checks and writes"
+    );
     Ok(())
 }
 
-async fn of_two_batches_that_check_each_others_keys_one_is_applied(bed: TestStore) -> Result<(), Stop> {
+async fn of_two_batches_that_check_each_others_keys_one_is_applied(
+    bed: TestStore,
+) -> Result<(), Stop> {
     skewed([&bed, &bed]).await
 }
 
@@ -112,27 +167,45 @@ async fn skewed(nodes: [&TestStore; 2]) -> Result<(), Stop> {
         let done = nodes[0].apply(vec![put(&keys[0], "0"), put(&keys[1], "0")]).await?;
         let outcomes = nodes[0]
             .race(2, |_, task| {
-                let (node, items) = (nodes[task].clone(), vec![at(done.revision, check(&keys[task])), put(&keys[1 - task], "1")]);
+                let (node, items) = (
+                    nodes[task].clone(),
+                    vec![at(done.revision, check(&keys[task])), put(&keys[1 - task], "1")],
+                );
                 async move { node.write(items).await }
             })
             .await?;
-        let winners = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
+        let winners =
+            outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
         ensure_eq!(winners, 1, "batches that were applied in round {round}");
     }
     Ok(())
 }
 
 async fn an_update_leaves_the_expiry(bed: TestStore) -> Result<(), Stop> {
-    let update = |key: &str| Item { mutation: Mutation::Update { value: "2".into() }, condition: Some(Condition::Present), ..delete(key) };
-    for (name, item) in [("expiring", put_ttl("expiring", "1", 100)), ("lasting", put("lasting", "1"))] {
+    let update = |key: &str| Item {
+        mutation: Mutation::Update { value: "2".into() },
+        condition: Some(Condition::Present),
+        ..delete(key)
+    };
+    for (name, item) in
+        [("expiring", put_ttl("expiring", "1", 100)), ("lasting", put("lasting", "1"))]
+    {
         let before = bed.apply(vec![item]).await?.items[0].header;
         bed.advance(10);
         let after = applied(bed.write_once(vec![update(name)], name).await?)?;
-        let expiry = |header: Option<kvstore_types::Header>| header.and_then(|header| header.expires_at);
-        ensure_eq!(expiry(after.items[0].header), expiry(before), "the expiry of the {name} key after an update");
+        let expiry =
+            |header: Option<kvstore_types::Header>| header.and_then(|header| header.expires_at);
+        ensure_eq!(
+            expiry(after.items[0].header),
+            expiry(before),
+            "the expiry of the {name} key after an update"
+        );
         ensure_eq!(bed.header(name).await?, after.items[0].header, "what is stored");
         let repeat = applied(bed.write_once(vec![update(name)], name).await?)?;
-        ensure!(repeat.replayed && repeat.items == after.items, "the repeat of an update: {repeat:?}");
+        ensure!(
+            repeat.replayed && repeat.items == after.items,
+            "the repeat of an update: {repeat:?}"
+        );
     }
     Ok(())
 }

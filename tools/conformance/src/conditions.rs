@@ -35,21 +35,40 @@ async fn each_condition_holds_when_it_should(bed: TestStore) -> Result<(), Stop>
             if holds_there {
                 let done = super::test_store::applied(outcome)?;
                 let kind = if deletes { Kind::Deleted } else { Kind::Updated };
-                ensure_eq!(done.items.first().map(|item| item.kind), Some(kind), "{name} of a key that is there");
-                (old, now) = (bed.put("there", "1").await?.revision, bed.put("there", "2").await?.revision);
+                ensure_eq!(
+                    done.items.first().map(|item| item.kind),
+                    Some(kind),
+                    "{name} of a key that is there"
+                );
+                (old, now) =
+                    (bed.put("there", "1").await?.revision, bed.put("there", "2").await?.revision);
             } else {
                 let current = before.as_ref().map(|entry| entry.header);
-                ensure_eq!(refused(outcome)?, vec![FailedCondition { index: 0, current }], "{name} of a key that is there");
+                ensure_eq!(
+                    refused(outcome)?,
+                    vec![FailedCondition { index: 0, current }],
+                    "{name} of a key that is there"
+                );
                 ensure_eq!(bed.get("there").await?, before, "the key after {name} failed");
             }
             let outcome = bed.write(vec![condition(old, now, write("none"))]).await?;
             match (holds_none, deletes) {
                 (false, _) => {
-                    ensure_eq!(refused(outcome)?, vec![FailedCondition { index: 0, current: None }], "{name} of an absent key");
+                    ensure_eq!(
+                        refused(outcome)?,
+                        vec![FailedCondition { index: 0, current: None }],
+                        "{name} of an absent key"
+                    );
                 }
-                (true, true) => ensure_eq!(outcome, Outcome::Unchanged, "{name} on the delete of an absent key"),
+                (true, true) => {
+                    ensure_eq!(outcome, Outcome::Unchanged, "{name} on the delete of an absent key")
+                }
                 (true, false) => {
-                    ensure_eq!(super::test_store::applied(outcome)?.items[0].kind, Kind::Created, "{name} on the put of an absent key");
+                    ensure_eq!(
+                        super::test_store::applied(outcome)?.items[0].kind,
+                        Kind::Created,
+                        "{name} on the put of an absent key"
+                    );
                     bed.delete("none").await?;
                 }
             }
@@ -70,8 +89,13 @@ async fn every_failed_item_is_named(bed: TestStore) -> Result<(), Stop> {
         put("e", "2"),
         at(c.revision, put("f", "2")),
     ];
-    let expected = [(0, Some(a)), (2, Some(c)), (3, None), (5, None)].map(|(index, current)| FailedCondition { index, current });
-    ensure_eq!(refused(bed.write(items).await?)?, expected.to_vec(), "the failed items, with the entries as they are");
+    let expected = [(0, Some(a)), (2, Some(c)), (3, None), (5, None)]
+        .map(|(index, current)| FailedCondition { index, current });
+    ensure_eq!(
+        refused(bed.write(items).await?)?,
+        expected.to_vec(),
+        "the failed items, with the entries as they are"
+    );
     ensure_eq!(bed.contents().await?, before, "the contents after the failed batch");
     Ok(())
 }
@@ -82,15 +106,32 @@ async fn a_condition_sees_writes_of_the_same_instant(bed: TestStore) -> Result<(
         let key = format!("chain-{round}");
         let outcomes = bed
             .race(8, |bed, task| {
-                let item = if task % 2 == 0 { if_absent(put(&key, task.to_string())) } else { if_present(delete(&key)) };
+                let item = if task % 2 == 0 {
+                    if_absent(put(&key, task.to_string()))
+                } else {
+                    if_present(delete(&key))
+                };
                 async move { bed.write(vec![item]).await }
             })
             .await?;
-        let created = outcomes.iter().step_by(2).filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
-        let deleted = outcomes.iter().skip(1).step_by(2).filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
+        let created = outcomes
+            .iter()
+            .step_by(2)
+            .filter(|outcome| matches!(outcome, Outcome::Applied(_)))
+            .count();
+        let deleted = outcomes
+            .iter()
+            .skip(1)
+            .step_by(2)
+            .filter(|outcome| matches!(outcome, Outcome::Applied(_)))
+            .count();
         let there = usize::from(bed.get(&key).await?.is_some());
         ensure!(created >= 1, "the first of the creators is applied: {outcomes:?}");
-        ensure_eq!(created, deleted + there, "each creation follows the start or a deletion: {outcomes:?}");
+        ensure_eq!(
+            created,
+            deleted + there,
+            "each creation follows the start or a deletion: {outcomes:?}"
+        );
     }
     Ok(())
 }
@@ -100,10 +141,19 @@ async fn a_revision_is_a_safe_lock_where_a_version_is_not(bed: TestStore) -> Res
     bed.delete("lock").await?;
     let second = bed.put("lock", "theirs").await?;
     ensure_eq!(second.version, first.version, "the version of the key created anew");
-    ensure!(second.revision > first.revision, "its revision {} is after {}", second.revision, first.revision);
+    ensure!(
+        second.revision > first.revision,
+        "its revision {} is after {}",
+        second.revision,
+        first.revision
+    );
     for item in [put("lock", "mine again"), delete("lock")] {
         let failed = refused(bed.write(vec![at(first.revision, item)]).await?)?;
-        ensure_eq!(failed, vec![FailedCondition { index: 0, current: Some(second) }], "a write under the first revision");
+        ensure_eq!(
+            failed,
+            vec![FailedCondition { index: 0, current: Some(second) }],
+            "a write under the first revision"
+        );
     }
     ensure_eq!(bed.value("lock").await?, Some(b"theirs".to_vec()), "the value");
     super::test_store::applied(bed.write(vec![at(second.revision, delete("lock"))]).await?)?;

@@ -7,7 +7,12 @@ use kvstore_storage::MemoryPlan;
 
 /// Returns a test configuration that uses little memory and requires no free disk space.
 pub fn config(dir: &Path, reclaim_every: Option<Duration>) -> EmbeddedConfig {
-    EmbeddedConfig { memory: MemoryPlan::from_mb(64), free_space_floor_bytes: 0, reclaim_every, ..EmbeddedConfig::new(dir) }
+    EmbeddedConfig {
+        memory: MemoryPlan::from_mb(64),
+        free_space_floor_bytes: 0,
+        reclaim_every,
+        ..EmbeddedConfig::new(dir)
+    }
 }
 
 /// Copies a directory as it is at a moment, if nothing but expiry goes on in it.

@@ -28,7 +28,14 @@ pub fn cases() -> Vec<EngineCase> {
 /// Runs every case, each in a thread of its own with a deadline. A panic or a hang is that case's failure.
 #[must_use]
 pub fn run_all(factory: EngineFactory<'_>) -> Report {
-    let rulings = cases().iter().map(|case| Ruling { name: case.name, clauses: case.clauses, verdict: ruled(case, factory()) }).collect();
+    let rulings = cases()
+        .iter()
+        .map(|case| Ruling {
+            name: case.name,
+            clauses: case.clauses,
+            verdict: ruled(case, factory()),
+        })
+        .collect();
     Report { backend: format!("{} (engine)", factory().name()), rulings }
 }
 
@@ -38,10 +45,15 @@ fn ruled(case: &EngineCase, fixture: Arc<dyn EngineFixture>) -> Verdict {
     let thread = std::thread::spawn(move || answer.send(EngineBed::on(fixture).and_then(run)));
     match wait.recv_timeout(Duration::from_secs(CASE_SECONDS_MAX)) {
         Ok(result) => result.into(),
-        Err(mpsc::RecvTimeoutError::Timeout) => Verdict::Failed(format!("no end after {CASE_SECONDS_MAX} seconds")),
+        Err(mpsc::RecvTimeoutError::Timeout) => {
+            Verdict::Failed(format!("no end after {CASE_SECONDS_MAX} seconds"))
+        }
         Err(mpsc::RecvTimeoutError::Disconnected) => {
             let panic = thread.join().err().and_then(|panic| panic.downcast::<String>().ok());
-            Verdict::Failed(format!("the case panicked: {}", panic.map_or_else(String::new, |message| *message)))
+            Verdict::Failed(format!(
+                "the case panicked: {}",
+                panic.map_or_else(String::new, |message| *message)
+            ))
         }
     }
 }

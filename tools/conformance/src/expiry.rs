@@ -1,11 +1,15 @@
 //! Cases of C17, C18, C34: expiry, and reclaiming that nobody sees.
 
-use kvstore_types::{Consistency, Item, KeyRange, Kind, Mutation, Outcome, Projection, RangeQuery, Timestamp, Ttl};
+use kvstore_types::{
+    Consistency, Item, KeyRange, Kind, Mutation, Outcome, Projection, RangeQuery, Timestamp, Ttl,
+};
 
 use super::{
     Stop,
     check::{cases, ensure, ensure_eq},
-    test_store::{TestStore, at, delete, if_absent, if_present, key_of, keys, pattern, put, put_ttl, refused},
+    test_store::{
+        TestStore, at, delete, if_absent, if_present, key_of, keys, pattern, put, put_ttl, refused,
+    },
 };
 
 cases! {
@@ -32,25 +36,44 @@ async fn is_there(bed: &TestStore, key: &str) -> Result<bool, Stop> {
     let id = key_of(key)?;
     ensure_eq!(bed.get_many(&[key]).await?[0].is_some(), there, "a read of many keys finds {key}");
     for projection in [Projection::Header, Projection::Full] {
-        ensure_eq!(bed.store.read(&id, projection, Consistency::Stale).await?.is_some(), there, "{projection:?} finds {key}");
+        ensure_eq!(
+            bed.store.read(&id, projection, Consistency::Stale).await?.is_some(),
+            there,
+            "{projection:?} finds {key}"
+        );
         for reverse in [false, true] {
-            let found = bed.entries(RangeQuery { reverse, projection, ..RangeQuery::of(KeyRange::prefix(key)) }).await?;
-            ensure_eq!(keys(&found).contains(&key), there, "a page, {projection:?}, reverse: {reverse}, finds {key}");
+            let found = bed
+                .entries(RangeQuery {
+                    reverse,
+                    projection,
+                    ..RangeQuery::of(KeyRange::prefix(key))
+                })
+                .await?;
+            ensure_eq!(
+                keys(&found).contains(&key),
+                there,
+                "a page, {projection:?}, reverse: {reverse}, finds {key}"
+            );
         }
     }
     Ok(there)
 }
 
 async fn expiry_of(bed: &TestStore, key: &str) -> Result<Timestamp, Stop> {
-    let header = bed.header(key).await?.ok_or_else(|| Stop::Failed(format!("{key} is not there")))?;
+    let header =
+        bed.header(key).await?.ok_or_else(|| Stop::Failed(format!("{key} is not there")))?;
     header.expires_at.ok_or_else(|| Stop::Failed(format!("{key} has no expiry")))
 }
 
 async fn milliseconds_and_deadlines_are_kept_exactly(bed: TestStore) -> Result<(), Stop> {
-    let item = |key, ttl| Item { mutation: Mutation::Put { value: "v".into(), ttl }, ..put(key, "") };
+    let item =
+        |key, ttl| Item { mutation: Mutation::Put { value: "v".into(), ttl }, ..put(key, "") };
     let after = |stamp: Timestamp, micros: i64| Timestamp::from_micros(stamp.as_micros() + micros);
     let deadline = after(bed.now(), 20_000_001);
-    let items = vec![item("millis", Ttl::from_millis(1_500).ok()), item("dated", Some(Ttl::until(deadline)))];
+    let items = vec![
+        item("millis", Ttl::from_millis(1_500).ok()),
+        item("dated", Some(Ttl::until(deadline))),
+    ];
     let stamp = bed.apply(items).await?.stamp;
     for (key, expiry) in [("millis", after(stamp, 1_500_000)), ("dated", deadline)] {
         ensure_eq!(expiry_of(&bed, key).await?, expiry, "the expiry of {key}");
@@ -65,7 +88,9 @@ async fn milliseconds_and_deadlines_are_kept_exactly(bed: TestStore) -> Result<(
     Ok(())
 }
 
-async fn a_key_is_there_until_its_expiry_and_absent_from_then_on(bed: TestStore) -> Result<(), Stop> {
+async fn a_key_is_there_until_its_expiry_and_absent_from_then_on(
+    bed: TestStore,
+) -> Result<(), Stop> {
     for (key, size) in [("small", 10), ("large", 10_000)] {
         let done = bed.apply(vec![put_ttl(key, pattern(size), 10)]).await?;
         let expiry = expiry_of(&bed, key).await?;
@@ -87,15 +112,26 @@ async fn an_expired_key_is_absent_to_every_write(bed: TestStore) -> Result<(), S
     }
     let revision = bed.header("revision").await?.map(|header| header.revision).unwrap_or_default();
     bed.set_clock(expiry_of(&bed, "put").await?);
-    for item in [if_present(put("present", "new")), at(revision, put("revision", "new")), if_present(delete("present"))] {
+    for item in [
+        if_present(put("present", "new")),
+        at(revision, put("revision", "new")),
+        if_present(delete("present")),
+    ] {
         let failed = refused(bed.write(vec![item]).await?)?;
-        ensure!(failed.len() == 1 && failed[0].current.is_none(), "no expired entry is shown as current: {failed:?}");
+        ensure!(
+            failed.len() == 1 && failed[0].current.is_none(),
+            "no expired entry is shown as current: {failed:?}"
+        );
     }
     ensure_eq!(bed.delete("delete").await?, Outcome::Unchanged, "a delete of an expired key");
     for item in [if_absent(put("absent", "new")), put("put", "new")] {
         let done = bed.apply(vec![item]).await?;
         ensure_eq!(done.items[0].kind, Kind::Created, "a put over an expired key");
-        ensure_eq!(done.items[0].header.map(|header| (header.version, header.created_at)), Some((1, done.stamp)), "a new life");
+        ensure_eq!(
+            done.items[0].header.map(|header| (header.version, header.created_at)),
+            Some((1, done.stamp)),
+            "a new life"
+        );
     }
     ensure_eq!(keys(&bed.contents().await?), vec!["absent", "put"], "what is there in the end");
     Ok(())
@@ -131,13 +167,18 @@ async fn an_expired_key_stays_absent_when_the_clock_goes_back(bed: TestStore) ->
     bed.turn_back(3600);
     ensure!(!is_there(&bed, "read").await?, "it stays absent to reads, though the clock went back");
     let done = bed.apply(vec![if_absent(put("written", "2"))]).await?;
-    ensure_eq!(done.items[0].kind, Kind::Created, "it stays absent to writes, though the clock went back");
+    ensure_eq!(
+        done.items[0].kind,
+        Kind::Created,
+        "it stays absent to writes, though the clock went back"
+    );
     refused(bed.write(vec![if_present(put("read", "2"))]).await?)?;
     Ok(())
 }
 
 async fn an_expiry_survives_a_reopening(bed: TestStore) -> Result<(), Stop> {
-    bed.apply(vec![put_ttl("key", "1", 10), put_ttl("later", "1", 1_000), put("lasting", "1")]).await?;
+    bed.apply(vec![put_ttl("key", "1", 10), put_ttl("later", "1", 1_000), put("lasting", "1")])
+        .await?;
     let (before, expiry) = (bed.contents().await?, expiry_of(&bed, "key").await?);
     let bed = bed.reopen().await?;
     ensure_eq!(bed.contents().await?, before, "the contents after reopening");
@@ -147,9 +188,16 @@ async fn an_expiry_survives_a_reopening(bed: TestStore) -> Result<(), Stop> {
     let bed = bed.reopen().await?;
     bed.turn_back(3600);
     // The marker's stamp is past the expiry and was saved, so store time can't be before it.
-    ensure!(!is_there(&bed, "key").await?, "the key stays absent after reopening, though the clock went back");
+    ensure!(
+        !is_there(&bed, "key").await?,
+        "the key stays absent after reopening, though the clock went back"
+    );
     refused(bed.write(vec![if_present(put("key", "2"))]).await?)?;
-    ensure_eq!(keys(&bed.contents().await?), vec!["lasting", "later", "marker"], "what is there in the end");
+    ensure_eq!(
+        keys(&bed.contents().await?),
+        vec!["lasting", "later", "marker"],
+        "what is there in the end"
+    );
     Ok(())
 }
 
@@ -164,10 +212,17 @@ async fn a_write_may_end_the_life_of_another_key(bed: TestStore) -> Result<(), S
     if !bed.has_store_wide_order() {
         // There only the clock ends a life. What reads say, writes say too.
         let outcome = bed.write(vec![if_present(put_ttl("key", "2", 1))]).await?;
-        ensure_eq!(matches!(outcome, Outcome::Applied(_)), seen.is_some(), "whether a write finds what a read finds: {outcome:?}");
+        ensure_eq!(
+            matches!(outcome, Outcome::Applied(_)),
+            seen.is_some(),
+            "whether a write finds what a read finds: {outcome:?}"
+        );
         return Err(Stop::Weaker("the stamp of one key does not move the time of another"));
     }
-    ensure!(seen.is_none() || stamp < expiry_after(seen), "the key is absent once a stamp {stamp:?} reached its expiry");
+    ensure!(
+        seen.is_none() || stamp < expiry_after(seen),
+        "the key is absent once a stamp {stamp:?} reached its expiry"
+    );
     refused(bed.write(vec![if_present(put("key", "2"))]).await?)?;
     Ok(())
 }
@@ -182,19 +237,33 @@ async fn a_recreated_key_outlives_the_reclaiming_of_the_old(bed: TestStore) -> R
     bed.advance(6);
     // Half of them live again, without an expiry or with a later one; whatever reclaims the old must not touch these.
     let again = names.iter().step_by(2).enumerate();
-    let items = again.map(|(at, key)| if at % 2 == 0 { put(key, "new") } else { put_ttl(key, "new", 1_000_000) });
+    let items =
+        again.map(
+            |(at, key)| if at % 2 == 0 { put(key, "new") } else { put_ttl(key, "new", 1_000_000) },
+        );
     let new = bed.apply(items.collect()).await?;
     ensure!(new.revision > old.revision, "revision {} is after {}", new.revision, old.revision);
     let expected = bed.contents().await?;
-    ensure_eq!(keys(&expected), names.iter().step_by(2).map(String::as_str).collect::<Vec<_>>(), "the recreated keys");
-    ensure!(expected.iter().all(|entry| entry.header.version == 1), "their versions are 1: {expected:?}");
+    ensure_eq!(
+        keys(&expected),
+        names.iter().step_by(2).map(String::as_str).collect::<Vec<_>>(),
+        "the recreated keys"
+    );
+    ensure!(
+        expected.iter().all(|entry| entry.header.version == 1),
+        "their versions are 1: {expected:?}"
+    );
     for look in 0..100 {
         bed.advance(1);
         ensure_eq!(bed.contents().await?, expected, "the contents at look {look}");
         for key in names.iter().skip(1).step_by(2) {
             ensure_eq!(bed.get(key).await?, None, "{key}, which expired, at look {look}");
         }
-        ensure_eq!(bed.delete("key-01").await?, Outcome::Unchanged, "the delete of an expired key at look {look}");
+        ensure_eq!(
+            bed.delete("key-01").await?,
+            Outcome::Unchanged,
+            "the delete of an expired key at look {look}"
+        );
     }
     Ok(())
 }
@@ -207,17 +276,36 @@ async fn reclaiming_races_with_recreation_unseen(bed: TestStore) -> Result<(), S
             bed.advance(2);
             // Store time stands while a write of another task is under way. The case has a deadline.
             while bed.get(&key).await?.is_some() {}
-            let done = bed.apply(vec![if_absent(put_ttl(&key, pattern(4000 + round as usize), 1_000_000))]).await?;
-            ensure!(done.revision > last.revision, "revision {} is after {}", done.revision, last.revision);
+            let done = bed
+                .apply(vec![if_absent(put_ttl(&key, pattern(4000 + round as usize), 1_000_000))])
+                .await?;
+            ensure!(
+                done.revision > last.revision,
+                "revision {} is after {}",
+                done.revision,
+                last.revision
+            );
             for _ in 0..5 {
                 tokio::task::yield_now().await;
                 let entry = bed.get(&key).await?;
-                ensure_eq!(entry.as_ref().map(|entry| entry.header), done.items[0].header, "the header of {key} in round {round}");
+                ensure_eq!(
+                    entry.as_ref().map(|entry| entry.header),
+                    done.items[0].header,
+                    "the header of {key} in round {round}"
+                );
                 let value = entry.and_then(|entry| entry.value);
-                ensure_eq!(value.as_deref(), Some(&pattern(4000 + round as usize)[..]), "the value of {key} in round {round}");
+                ensure_eq!(
+                    value.as_deref(),
+                    Some(&pattern(4000 + round as usize)[..]),
+                    "the value of {key} in round {round}"
+                );
             }
             last = bed.apply(vec![put_ttl(&key, pattern(5000), 1)]).await?;
-            ensure_eq!(last.items[0].header.map(|header| header.version), Some(2), "the version of the second write of a life");
+            ensure_eq!(
+                last.items[0].header.map(|header| header.version),
+                Some(2),
+                "the version of the second write of a life"
+            );
         }
         Ok(())
     })
@@ -232,7 +320,11 @@ async fn expired_large_values_leave_no_trace(bed: TestStore) -> Result<(), Stop>
         ensure!(!is_there(&bed, "key").await?, "the key is absent in round {round}");
         if round % 2 == 0 {
             bed.put("key", pattern(3)).await?;
-            ensure_eq!(bed.value("key").await?, Some(pattern(3)), "a small value in place of a large one that expired");
+            ensure_eq!(
+                bed.value("key").await?,
+                Some(pattern(3)),
+                "a small value in place of a large one that expired"
+            );
             bed.delete("key").await?;
         }
     }

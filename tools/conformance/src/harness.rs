@@ -18,7 +18,11 @@ pub const NEED_KEEPING: [&str; 4] = ["C14", "C22", "C26", "C30"];
 
 /// Runs every case on a runtime of its own, and panics where one fails.
 pub fn suite(factory: Factory<'_>) -> Report {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(4)
+        .enable_all()
+        .build()
+        .expect("a runtime");
     conclude(runtime.block_on(run_all(factory)))
 }
 

@@ -4,7 +4,10 @@
 //! A backend brings a [`Fixture`]; [`run_all`] gives a fresh one to each case. The suite treats a store as a black box: it knows
 //! no backend, and engines are held to their own clauses in [`engine`].
 
-#![expect(clippy::indexing_slicing, reason = "a suite of tests: an index out of range fails the case that did it")]
+#![expect(
+    clippy::indexing_slicing,
+    reason = "a suite of tests: an index out of range fails the case that did it"
+)]
 
 mod atomicity;
 mod changes;

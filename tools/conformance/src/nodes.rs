@@ -35,9 +35,17 @@ async fn each_node_reads_what_the_other_wrote(bed: TestStore) -> Result<(), Stop
         let header = writer.put("key", round.to_string()).await?;
         ensure!(header.revision > last, "revision {} comes after {last}", header.revision);
         last = header.revision;
-        ensure_eq!(reader.header("key").await?, Some(header), "what the other node reads in round {round}");
+        ensure_eq!(
+            reader.header("key").await?,
+            Some(header),
+            "what the other node reads in round {round}"
+        );
         ensure_eq!(reader.get_many(&["key"]).await?.len(), 1, "an answer");
-        ensure_eq!(reader.contents().await?.first().map(|entry| entry.header), Some(header), "its page in round {round}");
+        ensure_eq!(
+            reader.contents().await?.first().map(|entry| entry.header),
+            Some(header),
+            "its page in round {round}"
+        );
         if round % 5 == 4 {
             last = applied(reader.delete("key").await?)?.revision;
             ensure_eq!(writer.get("key").await?, None, "the key that the other node deleted");
@@ -52,11 +60,13 @@ async fn of_creators_on_two_nodes_one_wins(bed: TestStore) -> Result<(), Stop> {
         let key = format!("key-{round}");
         let outcomes = nodes[0]
             .race(8, |_, task| {
-                let (node, item) = (nodes[task % 2].clone(), if_absent(put(&key, task.to_string())));
+                let (node, item) =
+                    (nodes[task % 2].clone(), if_absent(put(&key, task.to_string())));
                 async move { node.write(vec![item]).await }
             })
             .await?;
-        let winners = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
+        let winners =
+            outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
         ensure_eq!(winners, 1, "creators of {key} that won");
     }
     Ok(())
@@ -64,9 +74,12 @@ async fn of_creators_on_two_nodes_one_wins(bed: TestStore) -> Result<(), Stop> {
 
 /// Adds one to a number, if nobody did meanwhile. Says whether it was added.
 async fn count(node: &TestStore) -> Result<bool, Stop> {
-    let Some(entry) = node.get("count").await? else { return Err(Stop::Failed("the count is gone".into())) };
+    let Some(entry) = node.get("count").await? else {
+        return Err(Stop::Failed("the count is gone".into()));
+    };
     let number: u64 = String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse()?;
-    let outcome = node.write(vec![at(entry.header.revision, put("count", (number + 1).to_string()))]).await?;
+    let outcome =
+        node.write(vec![at(entry.header.revision, put("count", (number + 1).to_string()))]).await?;
     Ok(matches!(outcome, Outcome::Applied(_)))
 }
 
@@ -86,28 +99,48 @@ async fn counting_on_two_nodes_loses_no_update(bed: TestStore) -> Result<(), Sto
     });
     counted.await?;
     for node in &nodes {
-        ensure_eq!(node.value("count").await?, Some((6 * EACH).to_string().into_bytes()), "the count");
-        ensure_eq!(node.header("count").await?.map(|header| header.version), Some(6 * EACH + 1), "its version");
+        ensure_eq!(
+            node.value("count").await?,
+            Some((6 * EACH).to_string().into_bytes()),
+            "the count"
+        );
+        ensure_eq!(
+            node.header("count").await?.map(|header| header.version),
+            Some(6 * EACH + 1),
+            "its version"
+        );
     }
     Ok(())
 }
 
-async fn deletes_and_creations_on_two_nodes_keep_revisions_growing(bed: TestStore) -> Result<(), Stop> {
+async fn deletes_and_creations_on_two_nodes_keep_revisions_growing(
+    bed: TestStore,
+) -> Result<(), Stop> {
     let nodes = both(bed).await?;
     let done = nodes[0].race(6, |_, task| {
         let node = nodes[task % 2].clone();
         async move {
             let mut revisions = Vec::new();
             for round in 0..40 {
-                let item = if (round + task) % 2 == 0 { put("key", task.to_string()) } else { delete("key") };
+                let item = if (round + task) % 2 == 0 {
+                    put("key", task.to_string())
+                } else {
+                    delete("key")
+                };
                 if let Outcome::Applied(done) = node.write(vec![item]).await? {
                     let version = done.items[0].header.map(|header| header.version);
-                    ensure!(done.items[0].kind != Kind::Created || version == Some(1), "a new life has version {version:?}");
+                    ensure!(
+                        done.items[0].kind != Kind::Created || version == Some(1),
+                        "a new life has version {version:?}"
+                    );
                     revisions.push(done.revision);
                 }
             }
             // Each came after the one before it was acknowledged.
-            ensure!(revisions.windows(2).all(|pair| pair[0] < pair[1]), "the revisions of task {task} grow: {revisions:?}");
+            ensure!(
+                revisions.windows(2).all(|pair| pair[0] < pair[1]),
+                "the revisions of task {task} grow: {revisions:?}"
+            );
             Ok(revisions)
         }
     });
@@ -119,11 +152,16 @@ async fn deletes_and_creations_on_two_nodes_keep_revisions_growing(bed: TestStor
 async fn a_repeat_on_the_other_node_gets_the_first_answer(bed: TestStore) -> Result<(), Stop> {
     let nodes = both(bed).await?;
     for round in 0..10_usize {
-        let (items, once) = (vec![put(&format!("key-{round}"), "1"), delete("none")], format!("once-{round}"));
+        let (items, once) =
+            (vec![put(&format!("key-{round}"), "1"), delete("none")], format!("once-{round}"));
         let first = applied(nodes[round % 2].write_once(items.clone(), &once).await?)?;
         let again = applied(nodes[(round + 1) % 2].write_once(items, &once).await?)?;
         ensure!(again.replayed && !first.replayed, "the repeat is one");
-        ensure_eq!((again.revision, again.stamp, &again.items), (first.revision, first.stamp, &first.items), "the answer");
+        ensure_eq!(
+            (again.revision, again.stamp, &again.items),
+            (first.revision, first.stamp, &first.items),
+            "the answer"
+        );
         let other = nodes[(round + 1) % 2].write_once(vec![put("else", "1")], &once).await?;
         ensure_eq!(other, Outcome::IdempotencyMismatch, "another request under the same key");
     }
@@ -140,22 +178,30 @@ async fn repeats_that_race_on_two_nodes_are_applied_once(bed: TestStore) -> Resu
         });
         let firsts = outcomes.await?.iter().filter(|done| !done.replayed).count();
         ensure_eq!(firsts, 1, "first answers in round {round}");
-        ensure_eq!(nodes[1].header("key").await?.map(|header| header.version), Some(round + 1), "updates after round {round}");
+        ensure_eq!(
+            nodes[1].header("key").await?.map(|header| header.version),
+            Some(round + 1),
+            "updates after round {round}"
+        );
     }
     Ok(())
 }
 
-async fn of_two_nodes_that_each_need_what_the_other_takes_one_is_applied(bed: TestStore) -> Result<(), Stop> {
+async fn of_two_nodes_that_each_need_what_the_other_takes_one_is_applied(
+    bed: TestStore,
+) -> Result<(), Stop> {
     let nodes = both(bed).await?;
     for round in 0..60 {
         let (left, right) = (format!("left-{round}"), format!("right-{round}"));
         // Each creates its own key where the other's is absent: were both applied, no order would explain it.
         let outcomes = nodes[0].race(2, |_, task| {
             let (own, other) = if task == 0 { (&left, &right) } else { (&right, &left) };
-            let (node, items) = (nodes[task].clone(), vec![put(own, "x"), if_absent(delete(other))]);
+            let (node, items) =
+                (nodes[task].clone(), vec![put(own, "x"), if_absent(delete(other))]);
             async move { node.write(items).await }
         });
-        let winners = outcomes.await?.iter().filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
+        let winners =
+            outcomes.await?.iter().filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
         ensure_eq!(winners, 1, "batches that were applied in round {round}");
     }
     Ok(())
@@ -165,14 +211,25 @@ async fn a_key_expires_on_both_nodes_at_once(bed: TestStore) -> Result<(), Stop>
     let nodes = both(bed).await?;
     for round in 0..10_usize {
         nodes[round % 2].apply(vec![put_ttl("key", "1", 5)]).await?;
-        ensure!(nodes[0].get("key").await?.is_some() && nodes[1].get("key").await?.is_some(), "it is there in round {round}");
+        ensure!(
+            nodes[0].get("key").await?.is_some() && nodes[1].get("key").await?.is_some(),
+            "it is there in round {round}"
+        );
         nodes[0].advance(6);
         for node in &nodes {
             ensure_eq!(node.get("key").await?, None, "the key after its expiry in round {round}");
-            ensure_eq!(node.get_many(&["key"]).await?, vec![None], "a read of many after its expiry in round {round}");
+            ensure_eq!(
+                node.get_many(&["key"]).await?,
+                vec![None],
+                "a read of many after its expiry in round {round}"
+            );
         }
         let done = nodes[(round + 1) % 2].apply(vec![if_absent(put("key", "new"))]).await?;
-        ensure_eq!(done.items[0].kind, Kind::Created, "the write of the other node in round {round}");
+        ensure_eq!(
+            done.items[0].kind,
+            Kind::Created,
+            "the write of the other node in round {round}"
+        );
     }
     Ok(())
 }
@@ -183,7 +240,10 @@ async fn transfer(node: &TestStore, from: &str, to: &str) -> Result<(), Stop> {
     let mut items = Vec::new();
     for (entry, change) in read.into_iter().flatten().zip([-1, 1]) {
         let balance: i64 = String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse()?;
-        items.push(at(entry.header.revision, put(entry.key.as_str(), (balance + change).to_string())));
+        items.push(at(
+            entry.header.revision,
+            put(entry.key.as_str(), (balance + change).to_string()),
+        ));
     }
     node.write(items).await.map(drop)
 }
@@ -196,12 +256,17 @@ async fn transfers_on_two_nodes_keep_their_sum(bed: TestStore) -> Result<(), Sto
         let node = nodes[task % 2].clone();
         async move {
             for round in 0..30 {
-                transfer(&node, ACCOUNTS[(task + round) % 4], ACCOUNTS[(task + round * 3 + 1) % 4]).await?;
+                transfer(&node, ACCOUNTS[(task + round) % 4], ACCOUNTS[(task + round * 3 + 1) % 4])
+                    .await?;
                 let mut sum = 0;
                 for entry in node.get_many(&ACCOUNTS).await?.into_iter().flatten() {
-                    sum += String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse::<i64>()?;
+                    sum +=
+                        String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse::<i64>()?;
                 }
-                ensure!(sum == 400 || !node.has_common_snapshot(), "the sum of all accounts in one snapshot is {sum}");
+                ensure!(
+                    sum == 400 || !node.has_common_snapshot(),
+                    "the sum of all accounts in one snapshot is {sum}"
+                );
             }
             Ok(())
         }
@@ -209,7 +274,8 @@ async fn transfers_on_two_nodes_keep_their_sum(bed: TestStore) -> Result<(), Sto
     done.await?;
     let mut sum = 0_i64;
     for key in ACCOUNTS {
-        sum += String::from_utf8_lossy(&nodes[1].value(key).await?.unwrap_or_default()).parse::<i64>()?;
+        sum += String::from_utf8_lossy(&nodes[1].value(key).await?.unwrap_or_default())
+            .parse::<i64>()?;
     }
     ensure_eq!(sum, 400, "the sum of all accounts at the end");
     nodes[0].shown_with_snapshots()

@@ -43,12 +43,22 @@ async fn a_page_ends_at_its_limit(bed: TestStore) -> Result<(), Stop> {
     let names = put_numbered(&bed, PAGE_ENTRIES_MAX + 5).await?;
     for limit in [1, 2, 99, PAGE_ENTRIES_MAX] {
         for reverse in [false, true] {
-            let expected: Vec<_> = if reverse { names.iter().rev().collect() } else { names.iter().collect() };
+            let expected: Vec<_> =
+                if reverse { names.iter().rev().collect() } else { names.iter().collect() };
             let page = bed.read_range(&RangeQuery { limit, reverse, ..everything() }).await?;
             // On a busy machine a long page may end at its time.
-            let held = if limit == PAGE_ENTRIES_MAX { page.entries.len().clamp(1, limit) } else { limit };
-            ensure_eq!(keys(&page.entries), expected.iter().take(held).map(|name| name.as_str()).collect::<Vec<_>>(), "{limit}, {reverse}");
-            ensure_eq!(page.next.as_ref().map(|key| key.as_str()), expected.get(held - 1).map(|name| name.as_str()), "its cursor");
+            let held =
+                if limit == PAGE_ENTRIES_MAX { page.entries.len().clamp(1, limit) } else { limit };
+            ensure_eq!(
+                keys(&page.entries),
+                expected.iter().take(held).map(|name| name.as_str()).collect::<Vec<_>>(),
+                "{limit}, {reverse}"
+            );
+            ensure_eq!(
+                page.next.as_ref().map(|key| key.as_str()),
+                expected.get(held - 1).map(|name| name.as_str()),
+                "its cursor"
+            );
         }
     }
     Ok(())
@@ -57,11 +67,23 @@ async fn a_page_ends_at_its_limit(bed: TestStore) -> Result<(), Stop> {
 async fn a_full_page_has_a_next_only_where_more_follows(bed: TestStore) -> Result<(), Stop> {
     bed.apply(["a", "b", "c", "x/1", "x/2", "y"].map(|key| put(key, "v")).to_vec()).await?;
     for reverse in [false, true] {
-        for (range, held) in [(KeyRange::all(), 6), (KeyRange::prefix("x/"), 2), (KeyRange::prefix("z"), 0)] {
+        for (range, held) in
+            [(KeyRange::all(), 6), (KeyRange::prefix("x/"), 2), (KeyRange::prefix("z"), 0)]
+        {
             for limit in 1..8 {
-                let page = bed.read_range(&RangeQuery { limit, reverse, ..RangeQuery::of(range.clone()) }).await?;
-                ensure_eq!(page.entries.len(), held.min(limit), "entries of {range:?} with limit {limit}");
-                ensure_eq!(page.next.is_some(), limit < held, "whether a page of {limit} out of {held} has a next, reverse: {reverse}");
+                let page = bed
+                    .read_range(&RangeQuery { limit, reverse, ..RangeQuery::of(range.clone()) })
+                    .await?;
+                ensure_eq!(
+                    page.entries.len(),
+                    held.min(limit),
+                    "entries of {range:?} with limit {limit}"
+                );
+                ensure_eq!(
+                    page.next.is_some(),
+                    limit < held,
+                    "whether a page of {limit} out of {held} has a next, reverse: {reverse}"
+                );
             }
         }
     }
@@ -77,20 +99,41 @@ async fn a_page_ends_at_its_bytes(bed: TestStore) -> Result<(), Stop> {
     for reverse in [false, true] {
         let pages = bed.pages(RangeQuery { reverse, ..everything() }).await?;
         for (at, page) in pages.iter().enumerate() {
-            let bytes: usize = page.entries.iter().filter_map(|entry| entry.value.as_ref()).map(|value| value.len()).sum();
-            ensure!(bytes <= PAGE_BYTES_MAX || page.entries.len() == 1, "page {at} holds {bytes} bytes of values");
+            let bytes: usize = page
+                .entries
+                .iter()
+                .filter_map(|entry| entry.value.as_ref())
+                .map(|value| value.len())
+                .sum();
+            ensure!(
+                bytes <= PAGE_BYTES_MAX || page.entries.len() == 1,
+                "page {at} holds {bytes} bytes of values"
+            );
             // It must not end long before its budget either: only the last page may be small.
-            ensure!(bytes + VALUE + count >= PAGE_BYTES_MAX || page.next.is_none(), "page {at} ended at {bytes} bytes");
+            ensure!(
+                bytes + VALUE + count >= PAGE_BYTES_MAX || page.next.is_none(),
+                "page {at} ended at {bytes} bytes"
+            );
             ensure!(!page.entries.is_empty() || pages.len() == at + 1, "page {at} holds an entry");
         }
         let read: Vec<_> = pages.iter().flat_map(|page| &page.entries).collect();
         ensure_eq!(read.len(), count, "entries in all pages");
         for entry in read {
             let number: usize = entry.key.as_str().parse()?;
-            ensure!(entry.value.as_deref() == Some(&pattern(VALUE + number)), "the value of {} came back", entry.key);
+            ensure!(
+                entry.value.as_deref() == Some(&pattern(VALUE + number)),
+                "the value of {} came back",
+                entry.key
+            );
         }
-        let headers = bed.pages(RangeQuery { reverse, projection: Projection::Header, ..everything() }).await?;
-        ensure_eq!(headers.first().map(|page| page.entries.len()), Some(count), "a page of headers, which weigh nothing");
+        let headers = bed
+            .pages(RangeQuery { reverse, projection: Projection::Header, ..everything() })
+            .await?;
+        ensure_eq!(
+            headers.first().map(|page| page.entries.len()),
+            Some(count),
+            "a page of headers, which weigh nothing"
+        );
     }
     Ok(())
 }
@@ -99,7 +142,9 @@ async fn a_page_ends_at_its_scan_budget(bed: TestStore) -> Result<(), Stop> {
     let dead = SCAN_RECORDS_MAX + BATCH_ITEMS_MAX;
     bed.put("a-first", "x").await?;
     for part in 0..dead / BATCH_ITEMS_MAX {
-        let items = (0..BATCH_ITEMS_MAX).map(|number| put_ttl(&format!("dead-{part:02}-{number:05}"), "x", 1)).collect();
+        let items = (0..BATCH_ITEMS_MAX)
+            .map(|number| put_ttl(&format!("dead-{part:02}-{number:05}"), "x", 1))
+            .collect();
         bed.apply(items).await?;
     }
     bed.put("z-last", "x").await?;
@@ -108,7 +153,10 @@ async fn a_page_ends_at_its_scan_budget(bed: TestStore) -> Result<(), Stop> {
     for (reverse, limit) in [(false, PAGE_ENTRIES_MAX), (true, 1_000)] {
         let pages = bed.pages(RangeQuery { limit, reverse, ..everything() }).await?;
         for page in &pages {
-            ensure!(!page.entries.is_empty() || page.next.is_some() || pages.len() > 1, "an empty page goes on");
+            ensure!(
+                !page.entries.is_empty() || page.next.is_some() || pages.len() > 1,
+                "an empty page goes on"
+            );
         }
         let mut expected = vec!["a-first", "z-last"];
         if reverse {
@@ -116,8 +164,13 @@ async fn a_page_ends_at_its_scan_budget(bed: TestStore) -> Result<(), Stop> {
         }
         let read: Vec<_> = pages.iter().flat_map(|page| keys(&page.entries)).collect();
         ensure_eq!(read, expected, "what is left among {dead} expired entries, reverse: {reverse}");
-        let found = bed.pages(RangeQuery { limit, reverse, ..RangeQuery::of(KeyRange::prefix("dead-")) }).await?;
-        ensure!(found.iter().all(|page| page.entries.is_empty()), "a range of expired entries alone is empty");
+        let found = bed
+            .pages(RangeQuery { limit, reverse, ..RangeQuery::of(KeyRange::prefix("dead-")) })
+            .await?;
+        ensure!(
+            found.iter().all(|page| page.entries.is_empty()),
+            "a range of expired entries alone is empty"
+        );
     }
     Ok(())
 }
@@ -134,8 +187,12 @@ async fn a_page_is_one_snapshot(bed: TestStore) -> Result<(), Stop> {
     while let Some(number) = writing.next_look() {
         let page = bed.read_range(&RangeQuery { reverse: number % 2 == 1, ..everything() }).await?;
         let found = page.entries.len();
-        ensure!(found == 501 || !bed.has_common_snapshot(), "{found} entries of a snapshot: the filler and one token");
-        let filler = page.entries.iter().filter(|entry| entry.key.as_str().starts_with("m-")).count();
+        ensure!(
+            found == 501 || !bed.has_common_snapshot(),
+            "{found} entries of a snapshot: the filler and one token"
+        );
+        let filler =
+            page.entries.iter().filter(|entry| entry.key.as_str().starts_with("m-")).count();
         ensure_eq!(filler, 500, "entries that are there throughout");
     }
     writing.end().await?;
@@ -154,7 +211,10 @@ async fn pages_add_up_to_the_range(bed: TestStore) -> Result<(), Stop> {
         }
         for limit in [1, 2, 3, 7, 100, 199, 200, 201] {
             let pages = bed.pages(RangeQuery { limit, reverse, ..everything() }).await?;
-            ensure!(pages.iter().all(|page| page.entries.len() <= limit), "no page is over its limit of {limit}");
+            ensure!(
+                pages.iter().all(|page| page.entries.len() <= limit),
+                "no page is over its limit of {limit}"
+            );
             let read: Vec<_> = pages.into_iter().flat_map(|page| page.entries).collect();
             ensure_eq!(read, expected, "all pages of {limit}, reverse: {reverse}");
         }
@@ -177,7 +237,11 @@ async fn pages_go_on_after_their_cursor_was_deleted(bed: TestStore) -> Result<()
             bed.delete(next.as_str()).await?;
             scan.after = Some(next);
         }
-        ensure_eq!(read, names, "the keys, with each cursor deleted after its page, reverse: {reverse}");
+        ensure_eq!(
+            read,
+            names,
+            "the keys, with each cursor deleted after its page, reverse: {reverse}"
+        );
     }
     Ok(())
 }
@@ -205,7 +269,11 @@ async fn churn(bed: &TestStore, stop: &AtomicBool, stable: usize) -> Result<u64,
     while !stop.load(Ordering::SeqCst) {
         for number in 0..stable {
             let beside = format!("{number:03}-{}", round % 3);
-            let item = if (round + number as u64).is_multiple_of(2) { put(&beside, "x") } else { delete(&beside) };
+            let item = if (round + number as u64).is_multiple_of(2) {
+                put(&beside, "x")
+            } else {
+                delete(&beside)
+            };
             bed.write(vec![item, put(&format!("{number:03}"), round.to_string())]).await?;
             round += 1;
         }
@@ -222,9 +290,16 @@ async fn page_through(bed: &TestStore, stable: &[String]) -> Result<(), Stop> {
         if reverse {
             seen.reverse();
         }
-        ensure!(seen.windows(2).all(|pair| pair[0] < pair[1]), "keys come in order and once, in pages of {limit}: {seen:?}");
+        ensure!(
+            seen.windows(2).all(|pair| pair[0] < pair[1]),
+            "keys come in order and once, in pages of {limit}: {seen:?}"
+        );
         let kept: Vec<_> = seen.into_iter().filter(|key| !key.contains('-')).collect();
-        ensure_eq!(kept, stable, "the keys that exist throughout, in pages of {limit}, reverse: {reverse}");
+        ensure_eq!(
+            kept,
+            stable,
+            "the keys that exist throughout, in pages of {limit}, reverse: {reverse}"
+        );
     }
     Ok(())
 }

@@ -31,11 +31,20 @@ async fn of_racing_creators_one_wins(bed: TestStore) -> Result<(), Stop> {
             })
             .await?;
         let winner = only_winner(&outcomes)?;
-        ensure_eq!(bed.value(&key).await?, Some(winner.to_string().into_bytes()), "the value of the winner");
+        ensure_eq!(
+            bed.value(&key).await?,
+            Some(winner.to_string().into_bytes()),
+            "the value of the winner"
+        );
         let header = bed.header(&key).await?;
-        for outcome in outcomes.into_iter().filter(|outcome| matches!(outcome, Outcome::ConditionFailed(_))) {
+        for outcome in
+            outcomes.into_iter().filter(|outcome| matches!(outcome, Outcome::ConditionFailed(_)))
+        {
             let failed = refused(outcome)?;
-            ensure!(failed.len() == 1 && failed[0].current == header, "a loser is told of the winner's entry: {failed:?}");
+            ensure!(
+                failed.len() == 1 && failed[0].current == header,
+                "a loser is told of the winner's entry: {failed:?}"
+            );
         }
     }
     Ok(())
@@ -46,12 +55,20 @@ async fn of_racing_updates_of_a_revision_one_wins(bed: TestStore) -> Result<(), 
     for round in 0..10_u64 {
         let revision = known.revision;
         let outcomes = bed
-            .race(WRITERS, |bed, task| async move { bed.write(vec![at(revision, put("key", format!("{round}-{task}")))]).await })
+            .race(WRITERS, |bed, task| async move {
+                bed.write(vec![at(revision, put("key", format!("{round}-{task}")))]).await
+            })
             .await?;
         let winner = only_winner(&outcomes)?;
         let value = bed.value("key").await?;
-        ensure_eq!(value, Some(format!("{round}-{winner}").into_bytes()), "the value of the winner");
-        let Some(header) = bed.header("key").await? else { return Err(Stop::Failed("the key is gone".into())) };
+        ensure_eq!(
+            value,
+            Some(format!("{round}-{winner}").into_bytes()),
+            "the value of the winner"
+        );
+        let Some(header) = bed.header("key").await? else {
+            return Err(Stop::Failed("the key is gone".into()));
+        };
         ensure_eq!(header.version, known.version + 1, "one update in round {round}");
         known = header;
     }
@@ -59,7 +76,9 @@ async fn of_racing_updates_of_a_revision_one_wins(bed: TestStore) -> Result<(), 
 }
 
 /// Write skew: each batch writes one key on a condition about another, which the other batch writes.
-async fn of_two_batches_that_each_need_what_the_other_takes_one_is_applied(bed: TestStore) -> Result<(), Stop> {
+async fn of_two_batches_that_each_need_what_the_other_takes_one_is_applied(
+    bed: TestStore,
+) -> Result<(), Stop> {
     for round in 0..50 {
         let keys = [format!("x{round}"), format!("y{round}")];
         let outcomes = bed
@@ -77,7 +96,9 @@ async fn of_two_batches_that_each_need_what_the_other_takes_one_is_applied(bed: 
 async fn of_racing_deletes_one_wins(bed: TestStore) -> Result<(), Stop> {
     for round in 0..10 {
         bed.put("key", round.to_string()).await?;
-        let outcomes = bed.race(WRITERS, |bed, _| async move { bed.write(vec![if_present(delete("key"))]).await }).await?;
+        let outcomes = bed
+            .race(WRITERS, |bed, _| async move { bed.write(vec![if_present(delete("key"))]).await })
+            .await?;
         only_winner(&outcomes)?;
         ensure_eq!(bed.get("key").await?, None, "the key after its deletion");
     }
@@ -86,10 +107,19 @@ async fn of_racing_deletes_one_wins(bed: TestStore) -> Result<(), Stop> {
 
 /// The position of the one batch that was applied.
 fn only_winner(outcomes: &[Outcome]) -> Result<usize, Stop> {
-    let winners: Vec<_> =
-        outcomes.iter().enumerate().filter(|(_, outcome)| matches!(outcome, Outcome::Applied(_))).map(|(at, _)| at).collect();
-    ensure!(winners.len() == 1, "one of {} racing writers is applied, found {winners:?}", outcomes.len());
-    let losers = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::ConditionFailed(_))).count();
+    let winners: Vec<_> = outcomes
+        .iter()
+        .enumerate()
+        .filter(|(_, outcome)| matches!(outcome, Outcome::Applied(_)))
+        .map(|(at, _)| at)
+        .collect();
+    ensure!(
+        winners.len() == 1,
+        "one of {} racing writers is applied, found {winners:?}",
+        outcomes.len()
+    );
+    let losers =
+        outcomes.iter().filter(|outcome| matches!(outcome, Outcome::ConditionFailed(_))).count();
     ensure_eq!(losers, outcomes.len() - 1, "all others fail by their condition");
     Ok(winners[0])
 }
@@ -104,16 +134,29 @@ async fn counting_by_revision_loses_no_update(bed: TestStore) -> Result<(), Stop
         Ok(())
     })
     .await?;
-    ensure_eq!(bed.value("counter").await?, Some((8 * EACH).to_string().into_bytes()), "the counter");
-    ensure_eq!(bed.header("counter").await?.map(|header| header.version), Some(8 * EACH + 1), "its version");
+    ensure_eq!(
+        bed.value("counter").await?,
+        Some((8 * EACH).to_string().into_bytes()),
+        "the counter"
+    );
+    ensure_eq!(
+        bed.header("counter").await?.map(|header| header.version),
+        Some(8 * EACH + 1),
+        "its version"
+    );
     Ok(())
 }
 
 async fn add_one(bed: &TestStore) -> Result<(), Stop> {
     loop {
-        let Some(entry) = bed.get("counter").await? else { return Err(Stop::Failed("the counter is gone".into())) };
+        let Some(entry) = bed.get("counter").await? else {
+            return Err(Stop::Failed("the counter is gone".into()));
+        };
         let count: u64 = String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse()?;
-        if let Outcome::Applied(_) = bed.write(vec![at(entry.header.revision, put("counter", (count + 1).to_string()))]).await? {
+        if let Outcome::Applied(_) = bed
+            .write(vec![at(entry.header.revision, put("counter", (count + 1).to_string()))])
+            .await?
+        {
             return Ok(());
         }
     }
@@ -133,14 +176,18 @@ async fn transfers_keep_their_sum(bed: TestStore) -> Result<(), Stop> {
         for entry in read.into_iter().flatten() {
             sum += String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse::<i64>()?;
         }
-        ensure!(sum == 400 || !bed.has_common_snapshot(), "the sum of all accounts in one snapshot is {sum}");
+        ensure!(
+            sum == 400 || !bed.has_common_snapshot(),
+            "the sum of all accounts in one snapshot is {sum}"
+        );
         looks += 1;
     }
     let moved: usize = super::test_store::joined(movers).await?.into_iter().sum();
     ensure!(moved > 0, "some transfers were applied");
     let mut sum = 0_i64;
     for key in ACCOUNTS {
-        sum += String::from_utf8_lossy(&bed.value(key).await?.unwrap_or_default()).parse::<i64>()?;
+        sum +=
+            String::from_utf8_lossy(&bed.value(key).await?.unwrap_or_default()).parse::<i64>()?;
     }
     ensure_eq!(sum, 400, "the sum of all accounts at the end");
     bed.shown_with_snapshots()
@@ -156,7 +203,8 @@ async fn transfer(bed: &TestStore, task: usize) -> Result<usize, Stop> {
         ensure_eq!(read.len(), 2, "both accounts are there");
         let mut items = Vec::new();
         for (entry, (key, by)) in read.iter().zip([(from, -1), (to, 1)]) {
-            let amount: i64 = String::from_utf8_lossy(entry.value.as_deref().unwrap_or_default()).parse()?;
+            let amount: i64 =
+                String::from_utf8_lossy(entry.value.as_deref().unwrap_or_default()).parse()?;
             items.push(at(entry.header.revision, put(key, (amount + by).to_string())));
         }
         moved += usize::from(matches!(bed.write(items).await?, Outcome::Applied(_)));
@@ -169,7 +217,8 @@ async fn a_failing_batch_takes_no_other_down(bed: TestStore) -> Result<(), Stop>
     let outcomes = bed
         .race(64, |bed, task| async move {
             let own = put(&format!("own-{task}"), task.to_string());
-            let items = if task % 3 == 0 { vec![own, if_absent(put("taken", "y"))] } else { vec![own] };
+            let items =
+                if task % 3 == 0 { vec![own, if_absent(put("taken", "y"))] } else { vec![own] };
             bed.write(items).await
         })
         .await?;
@@ -177,11 +226,18 @@ async fn a_failing_batch_takes_no_other_down(bed: TestStore) -> Result<(), Stop>
         let value = bed.value(&format!("own-{task}")).await?;
         if task % 3 == 0 {
             let failed = refused(outcome)?;
-            ensure!(failed.len() == 1 && failed[0].index == 1, "task {task} is told which item failed: {failed:?}");
+            ensure!(
+                failed.len() == 1 && failed[0].index == 1,
+                "task {task} is told which item failed: {failed:?}"
+            );
             ensure_eq!(value, None, "the key of the failed batch {task}");
         } else {
             let done = super::test_store::applied(outcome)?;
-            ensure_eq!(done.items.first().map(|item| item.kind), Some(Kind::Created), "the kind of batch {task}");
+            ensure_eq!(
+                done.items.first().map(|item| item.kind),
+                Some(Kind::Created),
+                "the kind of batch {task}"
+            );
             ensure_eq!(value, Some(task.to_string().into_bytes()), "the key of batch {task}");
         }
     }

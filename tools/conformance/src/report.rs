@@ -77,7 +77,9 @@ impl Report {
     /// Cases that passed, failed and were skipped. Those that passed in a weaker form are in none of these.
     #[must_use]
     pub fn counts(&self) -> (usize, usize, usize) {
-        let count = |is: fn(&Verdict) -> bool| self.rulings.iter().filter(|ruling| is(&ruling.verdict)).count();
+        let count = |is: fn(&Verdict) -> bool| {
+            self.rulings.iter().filter(|ruling| is(&ruling.verdict)).count()
+        };
         (
             count(|verdict| *verdict == Verdict::Passed),
             count(|verdict| matches!(verdict, Verdict::Failed(_))),
@@ -91,7 +93,12 @@ impl Report {
         self.rulings
             .iter()
             .filter_map(|ruling| match &ruling.verdict {
-                Verdict::Failed(why) => Some(format!("{} on {} ({}): {why}", ruling.name, self.backend, ruling.clauses.join(", "))),
+                Verdict::Failed(why) => Some(format!(
+                    "{} on {} ({}): {why}",
+                    ruling.name,
+                    self.backend,
+                    ruling.clauses.join(", ")
+                )),
                 _ => None,
             })
             .collect()
@@ -100,8 +107,11 @@ impl Report {
     /// The clauses that no passed case cites.
     #[must_use]
     pub fn unproven(&self) -> Vec<&'static str> {
-        let passed = |ruling: &Ruling| matches!(ruling.verdict, Verdict::Passed | Verdict::Weaker(_));
-        let proven = |clause: &str| self.rulings.iter().any(|ruling| passed(ruling) && ruling.clauses.contains(&clause));
+        let passed =
+            |ruling: &Ruling| matches!(ruling.verdict, Verdict::Passed | Verdict::Weaker(_));
+        let proven = |clause: &str| {
+            self.rulings.iter().any(|ruling| passed(ruling) && ruling.clauses.contains(&clause))
+        };
         CLAUSES.iter().map(|(number, _)| *number).filter(|number| !proven(number)).collect()
     }
 }
@@ -119,7 +129,12 @@ impl fmt::Display for Report {
             writeln!(f, "      weaker: {name}: {why}")?;
         }
         for (number, about) in CLAUSES {
-            let citing: Vec<_> = self.rulings.iter().filter(|ruling| ruling.clauses.contains(number)).map(marked).collect();
+            let citing: Vec<_> = self
+                .rulings
+                .iter()
+                .filter(|ruling| ruling.clauses.contains(number))
+                .map(marked)
+                .collect();
             if !citing.is_empty() {
                 writeln!(f, "{number:>4}  {about}: {}", citing.join(", "))?;
             }

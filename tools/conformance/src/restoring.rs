@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use kvstore_types::{Entry, Header, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Timestamp, Value, limits::CLOCK_JUMP_SECONDS_MAX};
+use kvstore_types::{
+    Entry, Header, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Timestamp, Value,
+    limits::CLOCK_JUMP_SECONDS_MAX,
+};
 
 use super::{
     Stop,
@@ -27,19 +30,29 @@ fn item(bed: &TestStore, key: &str, revision: u64, value: Vec<u8>) -> Result<Res
         version: revision % 7 + 1,
         revision: Revision(revision),
         created_at: Timestamp::from_micros(now - 5_000_000_000),
-        updated_at: Timestamp::from_micros(now - 1_000_000_000 + i64::try_from(revision).unwrap_or(0)),
+        updated_at: Timestamp::from_micros(
+            now - 1_000_000_000 + i64::try_from(revision).unwrap_or(0),
+        ),
         expires_at: None,
         value_len: 0,
     };
     Ok(RestoreItem::new(key_of(key)?, header, value.into())?)
 }
 
-async fn restore(bed: &TestStore, expected: Revision, items: Vec<RestoreItem>) -> Result<RestoreOutcome, Stop> {
+async fn restore(
+    bed: &TestStore,
+    expected: Revision,
+    items: Vec<RestoreItem>,
+) -> Result<RestoreOutcome, Stop> {
     Ok(bed.store.restore(Arc::new(RestoreBatch::new(expected, items)?)).await?)
 }
 
 /// Restores entries that must be taken.
-async fn restored(bed: &TestStore, expected: Revision, items: Vec<RestoreItem>) -> Result<Revision, Stop> {
+async fn restored(
+    bed: &TestStore,
+    expected: Revision,
+    items: Vec<RestoreItem>,
+) -> Result<Revision, Stop> {
     match restore(bed, expected, items).await? {
         RestoreOutcome::Restored { applied } => Ok(applied),
         other => Err(Stop::Failed(format!("expected the entries to be restored, found {other:?}"))),
@@ -61,14 +74,24 @@ async fn restored_entries_are_as_they_were(bed: TestStore) -> Result<(), Stop> {
     expiring.header.expires_at = Some(bed.now().plus_seconds(1_000));
     let first = vec![item(&bed, "a", 500, b"1".to_vec())?, item(&bed, "b", 2, pattern(50_000))?];
     let mut typed = item(&bed, "t", 5, b"{}".to_vec())?;
-    typed.value = Value::from_stored(typed.value.bytes.clone(), Some(kvstore_types::MediaType::json()));
+    typed.value =
+        Value::from_stored(typed.value.bytes.clone(), Some(kvstore_types::MediaType::json()));
     let second = vec![expiring, item(&bed, "d", 4, Vec::new())?, typed];
     let applied = restored(&bed, Revision(0), first.clone()).await?;
     ensure_eq!(applied, Revision(500), "the revision after the first batch");
-    ensure_eq!(restored(&bed, applied, second.clone()).await?, Revision(500), "the revision after a batch of older entries");
+    ensure_eq!(
+        restored(&bed, applied, second.clone()).await?,
+        Revision(500),
+        "the revision after a batch of older entries"
+    );
     ensure_eq!(contents(&bed).await?, [first.clone(), second].concat(), "the contents");
     for item in &first {
-        ensure_eq!(bed.header(item.key.as_str()).await?, Some(item.header), "the header of {:?}", item.key);
+        ensure_eq!(
+            bed.header(item.key.as_str()).await?,
+            Some(item.header),
+            "the header of {:?}",
+            item.key
+        );
     }
     bed.advance(1_001);
     ensure_eq!(bed.get("c").await?, None, "the entry that expired since");
@@ -81,13 +104,27 @@ async fn what_is_written_after_a_restore_comes_after_it(bed: TestStore) -> Resul
     let mut ahead = item(&bed, "a", 40, b"1".to_vec())?;
     ahead.header.updated_at = bed.now().plus_seconds(60);
     let before = ahead.header;
-    ensure_eq!(restored(&bed, Revision(0), vec![ahead]).await?, Revision(40), "the revision after it");
+    ensure_eq!(
+        restored(&bed, Revision(0), vec![ahead]).await?,
+        Revision(40),
+        "the revision after it"
+    );
     ensure_eq!(bed.store.applied_revision(), Revision(40), "the applied revision");
     let after = bed.put("a", "2").await?;
     ensure_eq!(after.version, before.version + 1, "the version of an update");
     ensure_eq!(after.created_at, before.created_at, "the creation of an update");
-    ensure!(after.revision > before.revision, "revision {} comes after {}", after.revision, before.revision);
-    ensure!(after.updated_at > before.updated_at, "{:?} comes after {:?}", after.updated_at, before.updated_at);
+    ensure!(
+        after.revision > before.revision,
+        "revision {} comes after {}",
+        after.revision,
+        before.revision
+    );
+    ensure!(
+        after.updated_at > before.updated_at,
+        "{:?} comes after {:?}",
+        after.updated_at,
+        before.updated_at
+    );
     Ok(())
 }
 
@@ -100,7 +137,10 @@ async fn a_restore_stops_where_something_else_was_written(bed: TestStore) -> Res
     bed.put("other", "x").await?;
     bed.delete("other").await?;
     let outcome = restore(&bed, applied, vec![item(&bed, "b", 5, b"2".to_vec())?]).await?;
-    ensure!(matches!(outcome, RestoreOutcome::Moved { applied: now } if now > applied), "a batch after another write: {outcome:?}");
+    ensure!(
+        matches!(outcome, RestoreOutcome::Moved { applied: now } if now > applied),
+        "a batch after another write: {outcome:?}"
+    );
     ensure_eq!(bed.get("b").await?, None, "what the refused batches held");
     Ok(())
 }
@@ -111,7 +151,11 @@ async fn a_repeated_restore_changes_nothing(bed: TestStore) -> Result<(), Stop> 
     let before = contents(&bed).await?;
     // Sent again by a caller who does not know what became of it: under the revision of then, and under the one of now.
     for expected in [Revision(0), applied] {
-        ensure_eq!(restored(&bed, expected, batch.clone()).await?, applied, "the answer to a repeat that expects {expected}");
+        ensure_eq!(
+            restored(&bed, expected, batch.clone()).await?,
+            applied,
+            "the answer to a repeat that expects {expected}"
+        );
     }
     let mut more = batch;
     more.push(item(&bed, "c", 8, b"3".to_vec())?);
@@ -122,15 +166,20 @@ async fn a_repeated_restore_changes_nothing(bed: TestStore) -> Result<(), Stop> 
     Ok(())
 }
 
-async fn a_key_that_holds_another_entry_stops_the_whole_restore(bed: TestStore) -> Result<(), Stop> {
+async fn a_key_that_holds_another_entry_stops_the_whole_restore(
+    bed: TestStore,
+) -> Result<(), Stop> {
     let there = bed.put("b", "x").await?;
     let batch = vec![item(&bed, "a", 90, b"1".to_vec())?, item(&bed, "b", 70, b"2".to_vec())?];
     match restore(&bed, there.revision, batch).await? {
         RestoreOutcome::Occupied(failed) => {
-            let named: Vec<_> = failed.iter().map(|failed| (failed.index, failed.current)).collect();
+            let named: Vec<_> =
+                failed.iter().map(|failed| (failed.index, failed.current)).collect();
             ensure_eq!(named, vec![(1, Some(there))], "the items named");
         }
-        other => return Err(Stop::Failed(format!("expected the key to be occupied, found {other:?}"))),
+        other => {
+            return Err(Stop::Failed(format!("expected the key to be occupied, found {other:?}")));
+        }
     }
     ensure_eq!(bed.get("a").await?, None, "the other entry of the batch");
     ensure_eq!(bed.store.applied_revision(), there.revision, "the applied revision");
@@ -144,17 +193,26 @@ async fn expired_entries_are_restored_as_absent(bed: TestStore) -> Result<(), St
     let applied = restored(&bed, Revision(0), batch.clone()).await?;
     ensure_eq!(applied, Revision(90), "the revision of an entry that nobody sees counts too");
     ensure_eq!(super::test_store::keys(&bed.contents().await?), vec!["there"], "the keys");
-    ensure_eq!(restored(&bed, Revision(0), batch).await?, applied, "the answer to a repeat, reclaimed or not");
+    ensure_eq!(
+        restored(&bed, Revision(0), batch).await?,
+        applied,
+        "the answer to a repeat, reclaimed or not"
+    );
     let anew = bed.apply(vec![put_ttl("gone", "new", 100)]).await?;
     ensure!(anew.revision > applied, "a new life comes after the old one: {anew:?}");
-    ensure_eq!(anew.items[0].header.map(|header| header.version), Some(1), "the version of a new life");
+    ensure_eq!(
+        anew.items[0].header.map(|header| header.version),
+        Some(1),
+        "the version of a new life"
+    );
     Ok(())
 }
 
 async fn entries_from_the_far_future_are_refused(bed: TestStore) -> Result<(), Stop> {
     let mut ahead = item(&bed, "b", 3, b"1".to_vec())?;
     ahead.header.updated_at = bed.now().plus_seconds(CLOCK_JUMP_SECONDS_MAX + 60);
-    let outcome = restore(&bed, Revision(0), vec![item(&bed, "a", 2, b"1".to_vec())?, ahead]).await?;
+    let outcome =
+        restore(&bed, Revision(0), vec![item(&bed, "a", 2, b"1".to_vec())?, ahead]).await?;
     ensure_eq!(outcome, RestoreOutcome::Ahead(vec![1]), "the outcome");
     ensure_eq!(bed.contents().await?.len(), 0, "entries");
     Ok(())

@@ -22,12 +22,20 @@ pub async fn run_all(factory: Factory<'_>) -> Report {
 /// A name that no case has.
 pub async fn run_named(factory: Factory<'_>, names: &[&str]) -> Result<Report, Stop> {
     let chosen: Vec<_> = cases().into_iter().filter(|case| names.contains(&case.name)).collect();
-    if chosen.len() == names.len() { Ok(run(factory, chosen).await) } else { Err(Stop::Failed(format!("unknown cases in {names:?}"))) }
+    if chosen.len() == names.len() {
+        Ok(run(factory, chosen).await)
+    } else {
+        Err(Stop::Failed(format!("unknown cases in {names:?}")))
+    }
 }
 
 async fn run(factory: Factory<'_>, cases: Vec<Case>) -> Report {
     let backend = factory().name().to_owned();
-    let rulings = stream::iter(cases).map(|case| judge(factory, case)).buffered(CASES_AT_ONCE).collect().await;
+    let rulings = stream::iter(cases)
+        .map(|case| judge(factory, case))
+        .buffered(CASES_AT_ONCE)
+        .collect()
+        .await;
     Report { backend, rulings }
 }
 
@@ -42,7 +50,9 @@ async fn judge(factory: Factory<'_>, case: Case) -> Ruling {
 }
 
 /// Awaits a case in a task of its own.
-pub(super) async fn ruled(case: impl Future<Output = Result<(), Stop>> + Send + 'static) -> Verdict {
+pub(super) async fn ruled(
+    case: impl Future<Output = Result<(), Stop>> + Send + 'static,
+) -> Verdict {
     let task = tokio::spawn(case);
     let abort = task.abort_handle();
     match tokio::time::timeout(Duration::from_secs(CASE_SECONDS_MAX), task).await {

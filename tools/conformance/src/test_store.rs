@@ -10,8 +10,9 @@ use std::{
 };
 
 use kvstore_types::{
-    Applied, Condition, Consistency, Entry, FailedCondition, Header, IdempotencyKey, Item, Key, KeyRange, Mutation, Outcome, Page,
-    Projection, RangeQuery, Revision, Timestamp, Ttl, WriteBatch,
+    Applied, Condition, Consistency, Entry, FailedCondition, Header, IdempotencyKey, Item, Key,
+    KeyRange, Mutation, Outcome, Page, Projection, RangeQuery, Revision, Timestamp, Ttl,
+    WriteBatch,
 };
 use tokio::task::JoinHandle;
 
@@ -46,7 +47,11 @@ impl TestStore {
 
     /// The same data after a crash.
     pub(super) async fn crash(&self) -> Result<Self, Stop> {
-        let store = self.fixture.crash().await?.ok_or(Stop::Skipped("the fixture can't crash its store"))?;
+        let store = self
+            .fixture
+            .crash()
+            .await?
+            .ok_or(Stop::Skipped("the fixture can't crash its store"))?;
         Ok(Self { fixture: Arc::clone(&self.fixture), store })
     }
 
@@ -76,7 +81,11 @@ impl TestStore {
 
     /// A store from a checkpoint.
     pub(super) async fn copy(&self, checkpoint: Checkpoint) -> Result<Self, Stop> {
-        let store = self.fixture.copy(checkpoint).await?.ok_or(Stop::Skipped("the fixture can't open a checkpoint"))?;
+        let store = self
+            .fixture
+            .copy(checkpoint)
+            .await?
+            .ok_or(Stop::Skipped("the fixture can't open a checkpoint"))?;
         Ok(Self { fixture: Arc::clone(&self.fixture), store })
     }
 
@@ -100,7 +109,11 @@ impl TestStore {
         Ok(self.store.write(batch(items, None)?).await?)
     }
 
-    pub(super) async fn write_once(&self, items: Vec<Item>, idempotency: &str) -> Result<Outcome, Stop> {
+    pub(super) async fn write_once(
+        &self,
+        items: Vec<Item>,
+        idempotency: &str,
+    ) -> Result<Outcome, Stop> {
         Ok(self.store.write(batch(items, Some(idempotency))?).await?)
     }
 
@@ -111,7 +124,11 @@ impl TestStore {
 
     pub(super) async fn put(&self, key: &str, value: impl Into<Vec<u8>>) -> Result<Header, Stop> {
         let applied = self.apply(vec![put(key, value)]).await?;
-        applied.items.first().and_then(|item| item.header).ok_or_else(|| Stop::Failed(format!("a put of {key:?} gave no header")))
+        applied
+            .items
+            .first()
+            .and_then(|item| item.header)
+            .ok_or_else(|| Stop::Failed(format!("a put of {key:?} gave no header")))
     }
 
     pub(super) async fn delete(&self, key: &str) -> Result<Outcome, Stop> {
@@ -150,9 +167,15 @@ impl TestStore {
             let next = page.next.clone();
             pages.push(page);
             let Some(next) = next else { return Ok(pages) };
-            let moved = scan.after.as_ref().is_none_or(|last| if scan.reverse { next < *last } else { next > *last });
+            let moved = scan
+                .after
+                .as_ref()
+                .is_none_or(|last| if scan.reverse { next < *last } else { next > *last });
             if !moved {
-                return Err(Stop::Failed(format!("the cursor went from {:?} to {next:?}, reverse: {}", scan.after, scan.reverse)));
+                return Err(Stop::Failed(format!(
+                    "the cursor went from {:?} to {next:?}, reverse: {}",
+                    scan.after, scan.reverse
+                )));
             }
             scan.after = Some(next);
         }
@@ -193,7 +216,8 @@ impl TestStore {
         F: Fn(Self, usize) -> R,
         R: Future<Output = Result<T, Stop>> + Send + 'static,
     {
-        let running: Vec<_> = (0..tasks).map(|number| tokio::spawn(run(self.clone(), number))).collect();
+        let running: Vec<_> =
+            (0..tasks).map(|number| tokio::spawn(run(self.clone(), number))).collect();
         let mut answers = Vec::with_capacity(tasks);
         for task in running {
             answers.push(joined(task).await?);
@@ -249,18 +273,29 @@ pub(super) fn key_of(text: &str) -> Result<Key, Stop> {
     Ok(Key::new(text)?)
 }
 
-#[expect(clippy::expect_used, reason = "cases name valid keys; a wrong one is a mistake in the suite")]
+#[expect(
+    clippy::expect_used,
+    reason = "cases name valid keys; a wrong one is a mistake in the suite"
+)]
 fn literal(text: &str) -> Key {
     Key::new(text).expect("cases name valid keys")
 }
 
 pub(super) fn put(key: &str, value: impl Into<Vec<u8>>) -> Item {
-    Item { key: literal(key), mutation: Mutation::Put { value: value.into().into(), ttl: None }, condition: None }
+    Item {
+        key: literal(key),
+        mutation: Mutation::Put { value: value.into().into(), ttl: None },
+        condition: None,
+    }
 }
 
 pub(super) fn put_ttl(key: &str, value: impl Into<Vec<u8>>, seconds: u64) -> Item {
     let ttl = Ttl::from_seconds(seconds).ok();
-    Item { key: literal(key), mutation: Mutation::Put { value: value.into().into(), ttl }, condition: None }
+    Item {
+        key: literal(key),
+        mutation: Mutation::Put { value: value.into().into(), ttl },
+        condition: None,
+    }
 }
 
 pub(super) fn delete(key: &str) -> Item {

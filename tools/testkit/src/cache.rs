@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 /// The folder of this name there. None without a home directory.
 pub(crate) fn cache(name: &str) -> Option<PathBuf> {
-    let cache = std::env::var_os("XDG_CACHE_HOME").filter(|cache| !cache.is_empty()).map(PathBuf::from);
+    let cache =
+        std::env::var_os("XDG_CACHE_HOME").filter(|cache| !cache.is_empty()).map(PathBuf::from);
     Some(cache.or_else(|| Some(std::env::home_dir()?.join(".cache")))?.join("kvstore").join(name))
 }

@@ -44,8 +44,17 @@ pub(crate) struct Guarded {
 
 impl Guarded {
     /// Starts a command whose output goes to `log`. `signal` ends it, by name and without SIG; `folder` goes with it.
-    pub(crate) fn start(command: &[String], signal: &str, folder: &Path, log: &Path) -> Result<Self> {
-        let log = File::options().create(true).append(true).open(log).with_context(|| format!("opening {}", log.display()))?;
+    pub(crate) fn start(
+        command: &[String],
+        signal: &str,
+        folder: &Path,
+        log: &Path,
+    ) -> Result<Self> {
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(log)
+            .with_context(|| format!("opening {}", log.display()))?;
         let mut shell = Command::new("sh");
         shell.args(["-c", SCRIPT, "guard", signal]).arg(folder).args(command);
         // A process group of its own: Ctrl-C at the tests must not end the shell before it has cleaned up.
@@ -53,7 +62,8 @@ impl Guarded {
         let mut shell = shell.spawn().context("starting a shell")?;
         let mut line = String::new();
         BufReader::new(shell.stdout.take().context("the shell's output")?).read_line(&mut line)?;
-        let pid = line.trim().parse().ok().and_then(Pid::from_raw).context("the server's process id")?;
+        let pid =
+            line.trim().parse().ok().and_then(Pid::from_raw).context("the server's process id")?;
         Ok(Self { shell, pid })
     }
 
@@ -64,12 +74,14 @@ impl Guarded {
 
     /// Sends a signal.
     pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
-        kill_process(self.pid, signal).with_context(|| format!("sending {signal:?} to process {:?}", self.pid))
+        kill_process(self.pid, signal)
+            .with_context(|| format!("sending {signal:?} to process {:?}", self.pid))
     }
 
     /// Whether the server has ended, by itself or by a signal.
     pub(crate) fn has_ended(&self) -> bool {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid.as_raw_nonzero())).unwrap_or_default();
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid.as_raw_nonzero()))
+            .unwrap_or_default();
         // The state follows the name, which is in brackets. An ended process stays until the shell asks for it.
         stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('Z'))
     }

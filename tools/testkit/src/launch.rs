@@ -62,9 +62,13 @@ impl Launch {
     /// # Errors
     /// The log can't be written, or the program can't be executed.
     pub fn start(&self) -> Result<Process> {
-        let mut words = self.wrapper.iter().map(OsString::as_os_str).chain([self.binary.as_os_str()]);
+        let mut words =
+            self.wrapper.iter().map(OsString::as_os_str).chain([self.binary.as_os_str()]);
         let mut command = isolated(words.next().unwrap_or_default());
-        command.args(words).args(["serve", "--listen", &format!("127.0.0.1:{}", self.port), "--data-dir"]).arg(&self.data_dir);
+        command
+            .args(words)
+            .args(["serve", "--listen", &format!("127.0.0.1:{}", self.port), "--data-dir"])
+            .arg(&self.data_dir);
         command.envs(&self.environment);
         Process::start("kvstore", command, self.log.clone())
     }

@@ -40,10 +40,16 @@ impl Nginx {
         );
         fs::write(&file, settings)?;
         let log = folder.join("log");
-        let program = ["/usr/sbin/nginx", "/usr/bin/nginx"].map(PathBuf::from).into_iter().find(|path| path.exists());
-        let Some(program) = program else { bail!("nginx is missing: scripts/install-deps.sh test installs it") };
+        let program = ["/usr/sbin/nginx", "/usr/bin/nginx"]
+            .map(PathBuf::from)
+            .into_iter()
+            .find(|path| path.exists());
+        let Some(program) = program else {
+            bail!("nginx is missing: scripts/install-deps.sh test installs it")
+        };
         let arguments = [&program, &PathBuf::from("-p"), &folder, &PathBuf::from("-c"), &file];
-        let command: Vec<_> = arguments.iter().map(|argument| argument.display().to_string()).collect();
+        let command: Vec<_> =
+            arguments.iter().map(|argument| argument.display().to_string()).collect();
         let server = Guarded::start(&command, "TERM", &folder, &log)?;
         let mut up = false;
         wait_until("an answer of nginx", START_MAX, || {

@@ -49,7 +49,10 @@ impl PgBouncer {
         fs::write(&file, settings)?;
         give_to_user(&folder)?;
         let log = folder.join("log");
-        let command: Vec<_> = as_user()?.into_iter().chain([binary()?.display().to_string(), file.display().to_string()]).collect();
+        let command: Vec<_> = as_user()?
+            .into_iter()
+            .chain([binary()?.display().to_string(), file.display().to_string()])
+            .collect();
         let server = Guarded::start(&command, "INT", &folder, &log)?;
         let mut up = false;
         wait_until("an answer of PgBouncer", START_MAX, || {
@@ -57,7 +60,10 @@ impl PgBouncer {
             Ok(up || server.has_ended())
         })?;
         if !up {
-            bail!("PgBouncer does not start: {}", fs::read_to_string(log).unwrap_or_default().trim());
+            bail!(
+                "PgBouncer does not start: {}",
+                fs::read_to_string(log).unwrap_or_default().trim()
+            );
         }
         Ok(Self { _server: server, port })
     }

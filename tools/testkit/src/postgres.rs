@@ -74,7 +74,13 @@ impl Postgres {
             give_to_user(&key)?;
         }
         // From here on the guard removes the folder.
-        let cluster = Self { folder: folder.keep(), port: free_port()?, options, server: Mutex::new(None), databases: AtomicU32::new(0) };
+        let cluster = Self {
+            folder: folder.keep(),
+            port: free_port()?,
+            options,
+            server: Mutex::new(None),
+            databases: AtomicU32::new(0),
+        };
         cluster.start_again()?;
         Ok(cluster)
     }
@@ -91,8 +97,15 @@ impl Postgres {
         copy.arg("-a").arg(self.folder.join("data")).arg(folder.path());
         succeeded("cp", copy.output()?)?;
         self.start_again()?;
-        let (options, databases) = (self.options.clone(), AtomicU32::new(self.databases.load(Ordering::Relaxed)));
-        let copy = Self { folder: folder.keep(), port: free_port()?, options, server: Mutex::new(None), databases };
+        let (options, databases) =
+            (self.options.clone(), AtomicU32::new(self.databases.load(Ordering::Relaxed)));
+        let copy = Self {
+            folder: folder.keep(),
+            port: free_port()?,
+            options,
+            server: Mutex::new(None),
+            databases,
+        };
         copy.start_again()?;
         Ok(copy)
     }
@@ -108,7 +121,8 @@ impl Postgres {
             return Ok(Arc::clone(cluster));
         }
         let settings = vec![("max_connections".into(), "400".into())];
-        let cluster = Arc::new(Self::start(PostgresOptions { settings, ..PostgresOptions::default() })?);
+        let cluster =
+            Arc::new(Self::start(PostgresOptions { settings, ..PostgresOptions::default() })?);
         Ok(Arc::clone(shared.insert(cluster)))
     }
 
@@ -147,8 +161,14 @@ impl Postgres {
     fn command(&self) -> Result<Vec<String>> {
         let mut command = as_user()?;
         command.push(binary("postgres")?.display().to_string());
-        command.extend(["-D".into(), self.folder.join("data").display().to_string(), "-p".into(), self.port.to_string()]);
-        let mut set = |name: &str, value: &str| command.extend(["-c".into(), format!("{name}={value}")]);
+        command.extend([
+            "-D".into(),
+            self.folder.join("data").display().to_string(),
+            "-p".into(),
+            self.port.to_string(),
+        ]);
+        let mut set =
+            |name: &str, value: &str| command.extend(["-c".into(), format!("{name}={value}")]);
         set("listen_addresses", "127.0.0.1");
         set("unix_socket_directories", &self.folder.display().to_string());
         if self.options.syncing == Syncing::Off {
@@ -240,7 +260,20 @@ impl Postgres {
     /// The SQL fails.
     pub fn sql(&self, database: &str, sql: &str) -> Result<String> {
         let mut psql = self.tool("psql")?;
-        psql.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-d", database, "-c", sql]);
+        psql.args([
+            "-X",
+            "-q",
+            "-A",
+            "-t",
+            "-v",
+            "ON_ERROR_STOP=1",
+            "-U",
+            "postgres",
+            "-d",
+            database,
+            "-c",
+            sql,
+        ]);
         succeeded("psql", psql.output()?)
     }
 
@@ -250,7 +283,10 @@ impl Postgres {
     /// PostgreSQL is not installed.
     pub fn tool(&self, name: &str) -> Result<Command> {
         let mut command = Command::new(binary(name)?);
-        command.env("PGHOST", &self.folder).env("PGPORT", self.port.to_string()).env("PGUSER", "postgres");
+        command
+            .env("PGHOST", &self.folder)
+            .env("PGPORT", self.port.to_string())
+            .env("PGUSER", "postgres");
         Ok(command)
     }
 
@@ -277,14 +313,19 @@ impl Drop for Postgres {
 /// is room for it.
 fn make_files(data: &Path) -> Result<()> {
     let initdb = binary("initdb")?;
-    let options = ["--username=postgres", "--auth=trust", "--encoding=UTF8", "--locale=C.UTF-8", "--no-sync"];
+    let options =
+        ["--username=postgres", "--auth=trust", "--encoding=UTF8", "--locale=C.UTF-8", "--no-sync"];
     let made_by = format!("{}{}{}", geteuid().as_raw(), initdb.display(), options.concat());
     let kept = cache("postgres").map(|cache| cache.join(made_by.replace('/', "-")));
     if let Some(kept) = kept.as_ref().filter(|kept| kept.exists()) {
         return copy_files(kept, data);
     }
     let mut initdb = as_postgres(&initdb)?;
-    initdb.args(options).arg("-D").arg(data).current_dir(data.parent().context("a folder for the cluster")?);
+    initdb
+        .args(options)
+        .arg("-D")
+        .arg(data)
+        .current_dir(data.parent().context("a folder for the cluster")?);
     succeeded("initdb", initdb.output()?)?;
     if let Some(kept) = kept {
         // Without it the next cluster takes longer, and that is all.
@@ -311,12 +352,22 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
 
 /// The newest PostgreSQL on this machine.
 fn binary(name: &str) -> Result<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten().map(|entry| entry.path());
+    let versions = fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     let newest = versions.filter(|path| path.join("bin/postgres").exists()).max_by_key(|path| {
-        let number = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.parse::<u32>().ok());
+        let number = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .and_then(|name| name.parse::<u32>().ok());
         number.unwrap_or_default()
     });
-    Ok(newest.context("PostgreSQL is missing: scripts/install-deps.sh test installs it")?.join("bin").join(name))
+    Ok(newest
+        .context("PostgreSQL is missing: scripts/install-deps.sh test installs it")?
+        .join("bin")
+        .join(name))
 }
 
 /// The user that PostgreSQL runs as, where it is not this one.
@@ -325,9 +376,14 @@ fn other_user() -> Result<Option<(u32, u32)>> {
         return Ok(None);
     }
     let users = fs::read_to_string("/etc/passwd")?;
-    let fields = users.lines().map(|line| line.split(':').collect::<Vec<_>>()).find(|fields| fields.first() == Some(&USER));
+    let fields = users
+        .lines()
+        .map(|line| line.split(':').collect::<Vec<_>>())
+        .find(|fields| fields.first() == Some(&USER));
     let fields = fields.context("there is no user named postgres: scripts/install-deps.sh test installs PostgreSQL, which makes it")?;
-    let number = |at: usize| fields.get(at).and_then(|field| field.parse().ok()).context("a damaged /etc/passwd");
+    let number = |at: usize| {
+        fields.get(at).and_then(|field| field.parse().ok()).context("a damaged /etc/passwd")
+    };
     Ok(Some((number(2)?, number(3)?)))
 }
 
@@ -342,7 +398,12 @@ pub(crate) fn give_to_user(path: &Path) -> Result<()> {
 /// What comes before a command for it to run as that user. The signal at the parent's death is set anew: changing the user clears it.
 pub(crate) fn as_user() -> Result<Vec<String>> {
     let Some((uid, gid)) = other_user()? else { return Ok(Vec::new()) };
-    let parts = ["setpriv".into(), format!("--reuid={uid}"), format!("--regid={gid}"), "--clear-groups".into()];
+    let parts = [
+        "setpriv".into(),
+        format!("--reuid={uid}"),
+        format!("--regid={gid}"),
+        "--clear-groups".into(),
+    ];
     Ok(parts.into_iter().chain(["--pdeathsig".into(), "QUIT".into(), "--".into()]).collect())
 }
 

@@ -55,7 +55,10 @@ impl Process {
     ///
     /// # Errors
     /// The process exits first, or is not ready in time.
-    pub async fn wait_ready<F: Future<Output = bool>>(&mut self, mut ready: impl FnMut() -> F) -> Result<Duration> {
+    pub async fn wait_ready<F: Future<Output = bool>>(
+        &mut self,
+        mut ready: impl FnMut() -> F,
+    ) -> Result<Duration> {
         while self.started.elapsed() < START_MAX {
             if ready().await {
                 return Ok(self.started.elapsed());

@@ -51,7 +51,10 @@ impl Prometheus {
             Ok(up || prometheus.server.has_ended())
         })?;
         if !up {
-            bail!("Prometheus does not start: {}", fs::read_to_string(log).unwrap_or_default().trim());
+            bail!(
+                "Prometheus does not start: {}",
+                fs::read_to_string(log).unwrap_or_default().trim()
+            );
         }
         Ok(prometheus)
     }

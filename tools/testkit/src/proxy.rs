@@ -88,10 +88,12 @@ impl Proxy {
     /// # Errors
     /// The system has no port or no thread to give.
     pub fn start(server: u16) -> Result<Self> {
-        let listener = StdListener::bind((Ipv4Addr::LOCALHOST, 0)).context("no port for a proxy")?;
+        let listener =
+            StdListener::bind((Ipv4Addr::LOCALHOST, 0)).context("no port for a proxy")?;
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let (state, states) = watch::channel(State { server, ..State::default() });
         let (accepted, open) = (Arc::default(), Arc::default());
         let accepting = accept(listener, states, Arc::clone(&accepted), Arc::clone(&open));
@@ -163,7 +165,13 @@ impl Proxy {
     /// Everything passes again. What was cut stays cut.
     pub fn heal(&self) {
         self.state.send_modify(|state| {
-            *state = State { to_server: Flow::Pass, to_client: Flow::Pass, refusing: false, held: BTreeSet::new(), ..*state };
+            *state = State {
+                to_server: Flow::Pass,
+                to_client: Flow::Pass,
+                refusing: false,
+                held: BTreeSet::new(),
+                ..*state
+            };
         });
     }
 
@@ -206,7 +214,12 @@ impl State {
     }
 }
 
-async fn accept(listener: StdListener, states: watch::Receiver<State>, accepted: Arc<AtomicUsize>, open: Arc<AtomicUsize>) -> Result<()> {
+async fn accept(
+    listener: StdListener,
+    states: watch::Receiver<State>,
+    accepted: Arc<AtomicUsize>,
+    open: Arc<AtomicUsize>,
+) -> Result<()> {
     let listener = TcpListener::from_std(listener)?;
     loop {
         let (client, _) = listener.accept().await?;
@@ -290,7 +303,11 @@ async fn pump(
 }
 
 /// Waits until bytes may pass.
-async fn passes(direction: Direction, client: IpAddr, states: &mut watch::Receiver<State>) -> Result<()> {
+async fn passes(
+    direction: Direction,
+    client: IpAddr,
+    states: &mut watch::Receiver<State>,
+) -> Result<()> {
     loop {
         let flow = states.borrow_and_update().flow(direction, client);
         match flow {

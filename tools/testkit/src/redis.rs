@@ -47,7 +47,9 @@ impl Redis {
     /// It does not start.
     pub fn start_again(&self) -> Result<()> {
         let mut command: Vec<String> =
-            ["redis-server", "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--port"].map(Into::into).into();
+            ["redis-server", "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--port"]
+                .map(Into::into)
+                .into();
         command.extend([self.port.to_string(), "--dir".into(), self.folder.display().to_string()]);
         command.extend(self.arguments.iter().cloned());
         let mut server = self.lock();

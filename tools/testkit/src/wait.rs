@@ -16,7 +16,11 @@ const POLL_MAX: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// It does not within `limit`, or asking fails.
-pub fn wait_until(what: &str, limit: Duration, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
+pub fn wait_until(
+    what: &str,
+    limit: Duration,
+    mut holds: impl FnMut() -> Result<bool>,
+) -> Result<()> {
     let deadline = Instant::now() + limit;
     loop {
         let began = Instant::now();
@@ -57,9 +61,13 @@ pub fn free_ports(count: u16) -> Result<u16> {
     // Processes that ask at the same time begin at different places.
     let begin = std::process::id().wrapping_mul(193);
     for _ in PORTS {
-        let place = begin.wrapping_add(GIVEN.fetch_add(u32::from(count), Ordering::Relaxed)) % u32::from(PORTS.end - PORTS.start);
+        let place = begin.wrapping_add(GIVEN.fetch_add(u32::from(count), Ordering::Relaxed))
+            % u32::from(PORTS.end - PORTS.start);
         let first = PORTS.start + u16::try_from(place)?;
-        if first + count <= PORTS.end && (first..first + count).all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()) {
+        if first + count <= PORTS.end
+            && (first..first + count)
+                .all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
+        {
             return Ok(first);
         }
     }

@@ -9,8 +9,8 @@ use clap::{Parser, Subcommand, ValueEnum};
 use crate::setup::Setup;
 use crate::summary::{Summary, say};
 use crate::{
-    archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines, postgres, power_loss, stalled_sync,
-    sync_order,
+    archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines,
+    postgres, power_loss, stalled_sync, sync_order,
 };
 
 #[derive(Debug, Parser)]
@@ -80,16 +80,32 @@ enum Test {
 }
 
 pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
-    let scratch = tempfile::Builder::new().prefix("kvstore-torture-").tempdir().context("no temporary directory")?;
+    let scratch = tempfile::Builder::new()
+        .prefix("kvstore-torture-")
+        .tempdir()
+        .context("no temporary directory")?;
     let setup = Setup { binary: binary(cli)?, scratch: scratch.path().to_owned() };
     let mut summary = Summary::default();
     let wanted = |test| cli.only.is_empty() || cli.only.contains(&test);
     match &cli.command {
         Command::Short => {
-            let repetitions = Repetitions { kills: 5, power_cuts: None, histories: 1, full_disks: 4, stall: SHORT_STALL };
+            let repetitions = Repetitions {
+                kills: 5,
+                power_cuts: None,
+                histories: 1,
+                full_disks: 4,
+                stall: SHORT_STALL,
+            };
             embedded(&setup, &mut summary, wanted, repetitions).await;
         }
-        Command::Full { cycles, power_cuts, histories, full_disks, archive_rounds, archive_seconds } => {
+        Command::Full {
+            cycles,
+            power_cuts,
+            histories,
+            full_disks,
+            archive_rounds,
+            archive_seconds,
+        } => {
             let repetitions = Repetitions {
                 kills: *cycles,
                 power_cuts: Some(*power_cuts),
@@ -103,14 +119,21 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
                 (Test::ArchiveDirectory, "archive in a directory", archive::Place::Directory),
             ] {
                 if wanted(test) {
-                    summary.add(name, archive::run(&setup, place, *archive_rounds, *archive_seconds).await);
+                    summary.add(
+                        name,
+                        archive::run(&setup, place, *archive_rounds, *archive_seconds).await,
+                    );
                 }
             }
         }
         Command::Postgres(options) => postgres::run(&setup, options, &mut summary).await,
         Command::Cluster(options) => cluster::run(&setup, options, &mut summary).await,
-        Command::ClusterMutants(options) => summary.add("mutants of a cluster", cluster::mutants::run(&setup, options).await),
-        Command::Ha(options) => summary.add("failover under Patroni", ha::run(&setup, options).await),
+        Command::ClusterMutants(options) => {
+            summary.add("mutants of a cluster", cluster::mutants::run(&setup, options).await)
+        }
+        Command::Ha(options) => {
+            summary.add("failover under Patroni", ha::run(&setup, options).await)
+        }
     }
     if summary.has_failed() {
         // The logs and the data of the servers are needed to find the cause.
@@ -131,12 +154,20 @@ struct Repetitions {
 const SHORT_STALL: Duration = Duration::from_secs(3);
 const LONG_STALL: Duration = Duration::from_secs(45);
 
-async fn embedded(setup: &Setup, summary: &mut Summary, wanted: impl Fn(Test) -> bool, repetitions: Repetitions) {
+async fn embedded(
+    setup: &Setup,
+    summary: &mut Summary,
+    wanted: impl Fn(Test) -> bool,
+    repetitions: Repetitions,
+) {
     if wanted(Test::Kill) {
         summary.add("kill -9", kill::run(setup, repetitions.kills).await);
     }
     if wanted(Test::KillPipelines) {
-        summary.add("kill -9 under Redis's protocol", kill_pipelines::run(setup, repetitions.kills.div_ceil(4)).await);
+        summary.add(
+            "kill -9 under Redis's protocol",
+            kill_pipelines::run(setup, repetitions.kills.div_ceil(4)).await,
+        );
     }
     if wanted(Test::Histories) {
         summary.add("histories", histories::run(setup, repetitions.histories).await);
@@ -154,7 +185,8 @@ async fn embedded(setup: &Setup, summary: &mut Summary, wanted: impl Fn(Test) ->
         summary.add("full disk", full_disk::run(setup).await);
     }
     if wanted(Test::DiskPressure) {
-        summary.add("full disk under load", disk_pressure::run(setup, repetitions.full_disks).await);
+        summary
+            .add("full disk under load", disk_pressure::run(setup, repetitions.full_disks).await);
     }
     if let Some(cuts) = repetitions.power_cuts.filter(|_| wanted(Test::PowerLoss)) {
         summary.add("power loss", power_loss::run(setup, cuts).await);
@@ -166,6 +198,10 @@ fn binary(cli: &Cli) -> anyhow::Result<PathBuf> {
         Some(binary) => binary.clone(),
         None => std::env::current_exe()?.with_file_name("kvstore"),
     };
-    anyhow::ensure!(binary.is_file(), "there is no server at {}; build it, or name it with --binary", binary.display());
+    anyhow::ensure!(
+        binary.is_file(),
+        "there is no server at {}; build it, or name it with --binary",
+        binary.display()
+    );
     Ok(std::path::absolute(binary)?)
 }

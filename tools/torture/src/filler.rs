@@ -51,7 +51,9 @@ impl Filler {
     /// Gives everything back.
     pub(crate) async fn give_back(&self) -> anyhow::Result<()> {
         let dir = self.dir.clone();
-        let given = tokio::task::spawn_blocking(move || fs::remove_dir_all(&dir).and_then(|()| fs::create_dir(&dir)));
+        let given = tokio::task::spawn_blocking(move || {
+            fs::remove_dir_all(&dir).and_then(|()| fs::create_dir(&dir))
+        });
         given.await?.context("making room on the disk")
     }
 }

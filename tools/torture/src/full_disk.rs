@@ -41,7 +41,8 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<Report> {
     let mut launch = setup.launch("full")?;
     launch.environment.insert("KVSTORE_FREE_SPACE_FLOOR_MB", FLOOR_MIB.into());
     launch.data_dir = disk.path.join("data");
-    let mut check = Check { launch, filler: Filler::on(&disk.path)?, stored: 0, faults: Vec::new() };
+    let mut check =
+        Check { launch, filler: Filler::on(&disk.path)?, stored: 0, faults: Vec::new() };
     check.small_store(setup.launch("full-small")?, &disk).await?;
     let ballast = disk.path.join("ballast");
     std::fs::write(&ballast, vec![0xa5; BALLAST])?;
@@ -94,11 +95,15 @@ impl Check {
             match Server::start(&launch).await {
                 Ok(server) => {
                     if request::get(&server.client, &key(0)).await?.as_ref() != Some(&value) {
-                        self.faults.push(format!("{start} of a store with one key on a full disk lost the key"));
+                        self.faults.push(format!(
+                            "{start} of a store with one key on a full disk lost the key"
+                        ));
                     }
                     server.kill().await?;
                 }
-                Err(error) => self.faults.push(format!("{start} of a store with one key on a full disk: {error:#}")),
+                Err(error) => self
+                    .faults
+                    .push(format!("{start} of a store with one key on a full disk: {error:#}")),
             }
         }
         self.filler.give_back().await?;
@@ -111,7 +116,11 @@ impl Check {
                 Ok(()) => self.stored += 1,
                 Err(error) => {
                     self.expect_507("a put below the floor", &error);
-                    anyhow::ensure!(self.stored > KEPT, "the disk was full after {} values", self.stored);
+                    anyhow::ensure!(
+                        self.stored > KEPT,
+                        "the disk was full after {} values",
+                        self.stored
+                    );
                     return Ok(());
                 }
             }
@@ -134,7 +143,8 @@ impl Check {
     async fn all_there(&mut self, client: &Client, when: &str) -> anyhow::Result<()> {
         for n in KEPT..self.stored {
             if request::get(client, &key(n)).await?.as_ref() != Some(&big(n)) {
-                self.faults.push(format!("{when}, {} is not there or is not what was stored", key(n)));
+                self.faults
+                    .push(format!("{when}, {} is not there or is not what was stored", key(n)));
             }
         }
         Ok(())
@@ -152,10 +162,14 @@ impl Check {
             Ok(true) => match request::get(client, &key(n)).await {
                 Ok(None) => {}
                 Ok(Some(_)) => self.faults.push(format!("{} was deleted, and is there", key(n))),
-                Err(error) => self.faults.push(format!("{} was deleted, and a read says {error:#}", key(n))),
+                Err(error) => {
+                    self.faults.push(format!("{} was deleted, and a read says {error:#}", key(n)))
+                }
             },
             Ok(false) => self.faults.push(format!("{} was not there to delete", key(n))),
-            Err(error) => self.faults.push(format!("a delete below the floor was refused: {error}")),
+            Err(error) => {
+                self.faults.push(format!("a delete below the floor was refused: {error}"))
+            }
         }
     }
 
@@ -165,7 +179,8 @@ impl Check {
             match request::put(client, "full/again", big(1)).await {
                 Ok(()) => return,
                 Err(error) if Instant::now() > deadline => {
-                    self.faults.push(format!("{when}, a put still fails after {NOTICE_MAX:?}: {error}"));
+                    self.faults
+                        .push(format!("{when}, a put still fails after {NOTICE_MAX:?}: {error}"));
                     return;
                 }
                 Err(_) => tokio::time::sleep(POLL).await,

@@ -42,7 +42,13 @@ const COVERAGE_MIN: Coverage = Coverage { successes: 300, during_faults: 10 };
 pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<Report> {
     let deployment = Deployment::start(setup, &options.script)?;
     let clients = deployment.clients()?;
-    let mut failovers = Failovers { deployment, clients, rounds: Rounds::default(), tally: Tally::default(), slowest: Duration::ZERO };
+    let mut failovers = Failovers {
+        deployment,
+        clients,
+        rounds: Rounds::default(),
+        tally: Tally::default(),
+        slowest: Duration::ZERO,
+    };
     for failover in 1..=options.failovers {
         failovers.failover(failover, &setup.scratch).await?;
         if !failovers.rounds.faults.is_empty() {
@@ -82,14 +88,22 @@ impl Failovers {
         let span = Span { from, to: recording.now() };
         let ops = self.rounds.drained(load).await?;
         let faults = &mut self.rounds.faults;
-        self.tally.add(recording.end().await.judge(&[span], COVERAGE_MIN, &keep.join(format!("failover-{failover}.txt")), faults));
+        self.tally.add(recording.end().await.judge(
+            &[span],
+            COVERAGE_MIN,
+            &keep.join(format!("failover-{failover}.txt")),
+            faults,
+        ));
         let back = longest_gap(&ops, killed_at);
         say(&format!("failover {failover}: {killed} killed, writes back after {back:.1?}"));
         if back > BACK_MAX {
-            self.rounds.faults.push(format!("failover {failover}: no write for {back:.1?}, and {BACK_MAX:?} is the most"));
+            self.rounds.faults.push(format!(
+                "failover {failover}: no write for {back:.1?}, and {BACK_MAX:?} is the most"
+            ));
         }
         self.slowest = self.slowest.max(back);
-        let reader = self.clients.get(failover as usize % self.clients.len().max(1)).context("no nodes")?;
+        let reader =
+            self.clients.get(failover as usize % self.clients.len().max(1)).context("no nodes")?;
         self.rounds.check(reader, failover, &ops).await?;
         self.rounds.check_repeats(reader, failover).await?;
         self.deployment.run(&["revive", &killed])?;
@@ -111,21 +125,31 @@ const PORTS: u16 = 100;
 impl Deployment {
     fn start(setup: &Setup, script: &Path) -> anyhow::Result<Deployment> {
         let script = std::path::absolute(script)?;
-        anyhow::ensure!(script.is_file(), "there is no {}; start from the repository, or name it with --script", script.display());
+        anyhow::ensure!(
+            script.is_file(),
+            "there is no {}; start from the repository, or name it with --script",
+            script.display()
+        );
         // Not in the scratch directory: the servers run as another user, who must have access.
         let folder = tempfile::Builder::new().prefix("kvstore-ha-").tempdir()?.keep();
         let port = kvstore_testkit::free_port()?.min(u16::MAX - PORTS);
         let deployment = Deployment { script, binary: setup.binary.clone(), folder, port };
         let began = Instant::now();
         deployment.run(&["up"])?;
-        say(&format!("three PostgreSQL under Patroni and two nodes, up in {:.1?}", began.elapsed()));
+        say(&format!(
+            "three PostgreSQL under Patroni and two nodes, up in {:.1?}",
+            began.elapsed()
+        ));
         Ok(deployment)
     }
 
     fn clients(&self) -> anyhow::Result<Vec<Client>> {
         [1, 2]
             .into_iter()
-            .map(|node| Ok(Client::new(&format!("http://127.0.0.1:{}", self.port + node), None)?.with_retries(Retries::KeyedWrites)))
+            .map(|node| {
+                Ok(Client::new(&format!("http://127.0.0.1:{}", self.port + node), None)?
+                    .with_retries(Retries::KeyedWrites))
+            })
             .collect()
     }
 
@@ -134,7 +158,12 @@ impl Deployment {
         let output = block_in_place(|| self.call(arguments))?;
         let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         if !output.status.success() {
-            bail!("{} {}: {said} {}", self.script.display(), arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+            bail!(
+                "{} {}: {said} {}",
+                self.script.display(),
+                arguments.join(" "),
+                String::from_utf8_lossy(&output.stderr).trim()
+            );
         }
         Ok(said)
     }

@@ -27,7 +27,9 @@ const END_MAX: Duration = Duration::from_secs(10);
 pub(crate) async fn run(setup: &Setup) -> anyhow::Result<Report> {
     let shim = match Shim::compile(&setup.scratch).await {
         Ok(shim) => shim,
-        Err(error) => return not_run(format!("the library for fault injection can't be compiled: {error:#}")),
+        Err(error) => {
+            return not_run(format!("the library for fault injection can't be compiled: {error:#}"));
+        }
     };
     let mut rounds = Rounds::default();
     for (round, fault) in (1..).zip(FAULTS) {
@@ -37,13 +39,24 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<Report> {
             break;
         }
     }
-    let counted = format!("{} faults, each under one write and under load: {}; {}", 2 * FAULTS.len(), FAULTS.join(", "), rounds.text());
+    let counted = format!(
+        "{} faults, each under one write and under load: {}; {}",
+        2 * FAULTS.len(),
+        FAULTS.join(", "),
+        rounds.text()
+    );
     Ok(Report::of(rounds.faults, counted))
 }
 
 /// Injects the fault into a single write, whose outcome must be reported as unknown.
-async fn single_write(setup: &Setup, shim: &Shim, fault: &str, faults: &mut Vec<String>) -> anyhow::Result<()> {
-    let (launch, trigger) = shim.launch(setup, &format!("single-write-{}", fault.replace(' ', "-")))?;
+async fn single_write(
+    setup: &Setup,
+    shim: &Shim,
+    fault: &str,
+    faults: &mut Vec<String>,
+) -> anyhow::Result<()> {
+    let (launch, trigger) =
+        shim.launch(setup, &format!("single-write-{}", fault.replace(' ', "-")))?;
     let mut server = Server::start(&launch).await?;
     request::put(&server.client, "before", "1".into()).await?;
     std::fs::write(&trigger, fault)?;
@@ -51,7 +64,8 @@ async fn single_write(setup: &Setup, shim: &Shim, fault: &str, faults: &mut Vec<
         Ok(()) => faults.push(format!("{fault}: the failed write was acknowledged")),
         Err(error) => {
             // 504, or a connection that broke.
-            let told = error.outcome() == WriteOutcome::Unknown && matches!(error.status(), None | Some(504));
+            let told = error.outcome() == WriteOutcome::Unknown
+                && matches!(error.status(), None | Some(504));
             if !told {
                 faults.push(format!("{fault}: the outcome of the failed write must be reported as unknown; got: {error:?}"));
             }
@@ -66,7 +80,13 @@ async fn single_write(setup: &Setup, shim: &Shim, fault: &str, faults: &mut Vec<
     server.kill().await
 }
 
-async fn under_load(setup: &Setup, shim: &Shim, fault: &str, round: u32, rounds: &mut Rounds) -> anyhow::Result<()> {
+async fn under_load(
+    setup: &Setup,
+    shim: &Shim,
+    fault: &str,
+    round: u32,
+    rounds: &mut Rounds,
+) -> anyhow::Result<()> {
     let (launch, trigger) = shim.launch(setup, "load")?;
     let mut server = Server::start(&launch).await?;
     rounds.listen(&server.client).await?;
@@ -84,11 +104,16 @@ async fn under_load(setup: &Setup, shim: &Shim, fault: &str, round: u32, rounds:
     server.kill().await
 }
 
-async fn expect_end(server: &mut Server, fault: &str, faults: &mut Vec<String>) -> anyhow::Result<()> {
+async fn expect_end(
+    server: &mut Server,
+    fault: &str,
+    faults: &mut Vec<String>,
+) -> anyhow::Result<()> {
     let begun = tokio::time::Instant::now();
     let status = server.process.wait().await?;
     if status.code() != Some(STORE_FAILED) {
-        faults.push(format!("{fault}: the server ended with {status}, not with code {STORE_FAILED}"));
+        faults
+            .push(format!("{fault}: the server ended with {status}, not with code {STORE_FAILED}"));
     }
     if begun.elapsed() > END_MAX {
         faults.push(format!("{fault}: the server took {:?} to end", begun.elapsed()));
@@ -97,12 +122,19 @@ async fn expect_end(server: &mut Server, fault: &str, faults: &mut Vec<String>) 
 }
 
 /// Responses that must not occur: a 500 or 507, or a success of a request that was sent after the fault began.
-fn invalid_responses(fault: &str, since: std::time::Instant, ops: &[Op], shared: &Shared) -> Vec<String> {
+fn invalid_responses(
+    fault: &str,
+    since: std::time::Instant,
+    ops: &[Op],
+    shared: &Shared,
+) -> Vec<String> {
     let acknowledged = ops.iter().filter(|op| op.invoked_at > since && is_applied(op));
-    let mut faults: Vec<String> =
-        acknowledged.map(|op| format!("{fault}: operation {} began after it and was acknowledged", op.id)).collect();
+    let mut faults: Vec<String> = acknowledged
+        .map(|op| format!("{fault}: operation {} began after it and was acknowledged", op.id))
+        .collect();
     let failures = shared.failures.lock();
     let wrong = failures.iter().filter(|(_, status)| matches!(status, 500 | 507));
-    faults.extend(wrong.map(|(op, status)| format!("{fault}: operation {op} was answered {status}")));
+    faults
+        .extend(wrong.map(|(op, status)| format!("{fault}: operation {op} was answered {status}")));
     faults
 }

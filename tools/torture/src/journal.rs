@@ -84,7 +84,13 @@ pub(crate) struct Ticket {
 
 impl Journal {
     /// Records a request before it is sent. `again` is the id of the original request if this one repeats it.
-    pub(crate) fn begin(&self, again: Option<u64>, writes: Vec<Write>, if_match: Option<u64>, idempotency: Option<String>) -> Ticket {
+    pub(crate) fn begin(
+        &self,
+        again: Option<u64>,
+        writes: Vec<Write>,
+        if_match: Option<u64>,
+        idempotency: Option<String>,
+    ) -> Ticket {
         let mut inner = self.inner.lock();
         let id = again.unwrap_or_else(|| {
             inner.next_id += 1;
@@ -93,7 +99,15 @@ impl Journal {
         inner.time += 1;
         let invoked = inner.time;
         let index = inner.ops.len();
-        inner.ops.push(Op { id, writes, if_match, idempotency, invoked, invoked_at: Instant::now(), answer: Answer::Unknown });
+        inner.ops.push(Op {
+            id,
+            writes,
+            if_match,
+            idempotency,
+            invoked,
+            invoked_at: Instant::now(),
+            answer: Answer::Unknown,
+        });
         Ticket { id, index }
     }
 
@@ -154,6 +168,9 @@ pub(crate) fn longest_gap(ops: &[Op], since: Instant) -> Duration {
     });
     let mut times: Vec<_> = acknowledged.chain([since]).collect();
     times.sort_unstable();
-    let gaps = times.iter().zip(times.iter().skip(1)).map(|(earlier, later)| later.saturating_duration_since(*earlier));
+    let gaps = times
+        .iter()
+        .zip(times.iter().skip(1))
+        .map(|(earlier, later)| later.saturating_duration_since(*earlier));
     gaps.max().unwrap_or(Duration::MAX)
 }

@@ -33,14 +33,19 @@ pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<Report> {
             break;
         }
         if cycle % PROGRESS_EVERY == 0 {
-            say(&format!("kill -9: {cycle} of {cycles} cycles, {} requests acknowledged", rounds.counts.total()));
+            say(&format!(
+                "kill -9: {cycle} of {cycles} cycles, {} requests acknowledged",
+                rounds.counts.total()
+            ));
         }
     }
     // Each cycle verifies what the check of the one before it retried.
     rounds.check_repeats(&server.client, cycles).await?;
     let status = server.stop().await?;
     if !status.success() {
-        rounds.faults.push(format!("after the last cycle the server ended with {status} on SIGTERM"));
+        rounds
+            .faults
+            .push(format!("after the last cycle the server ended with {status} on SIGTERM"));
     }
     let counted = format!("{cycles} cycles, slowest restart {slowest:.2?}; {}", rounds.text());
     Ok(Report::of(rounds.faults, counted))

@@ -19,33 +19,45 @@ const CLIENTS: usize = 8;
 const LOAD_MS: std::ops::Range<u64> = 100..1_000;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const HOT: &str = "steps";
-const TRANSFER: &str = "redis.call('DECR', KEYS[1]) redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[3])";
+const TRANSFER: &str =
+    "redis.call('DECR', KEYS[1]) redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[3])";
 
 pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<Report> {
-    let (mut launch, address) = (setup.launch("kill-pipelines")?, format!("127.0.0.1:{}", kvstore_testkit::free_port()?));
+    let (mut launch, address) =
+        (setup.launch("kill-pipelines")?, format!("127.0.0.1:{}", kvstore_testkit::free_port()?));
     launch.environment.insert("KVSTORE_REDIS_LISTEN", address.clone().into());
     let client = redis::Client::open(format!("redis://{address}"))?;
-    let (mut server, mut faults, mut transfers, mut steps) = (Server::start(&launch).await?, Vec::new(), 0, 0);
+    let (mut server, mut faults, mut transfers, mut steps) =
+        (Server::start(&launch).await?, Vec::new(), 0, 0);
     for cycle in 1..=cycles {
-        let (acknowledged, mut writers) = (Arc::new([const { AtomicI64::new(0) }; CLIENTS]), JoinSet::new());
+        let (acknowledged, mut writers) =
+            (Arc::new([const { AtomicI64::new(0) }; CLIENTS]), JoinSet::new());
         for number in 0..CLIENTS {
             let (connection, acknowledged) = (connect(&client).await?, Arc::clone(&acknowledged));
-            writers.spawn(async move { write(connection, &keys(cycle, number), acknowledged.get(number)?).await.err() });
+            writers.spawn(async move {
+                write(connection, &keys(cycle, number), acknowledged.get(number)?).await.err()
+            });
         }
         let all_write = async {
             while acknowledged.iter().any(|steps| steps.load(Ordering::SeqCst) == 0) {
                 kvstore_testkit::pause().await;
             }
         };
-        tokio::time::timeout(WAIT_MAX, all_write).await.context("a client had no step acknowledged")?;
+        tokio::time::timeout(WAIT_MAX, all_write)
+            .await
+            .context("a client had no step acknowledged")?;
         tokio::time::sleep(random(LOAD_MS)).await;
         server.kill().await?;
-        let errors = writers.join_all().await.into_iter().flatten().filter(|error| !error.is_io_error());
+        let errors =
+            writers.join_all().await.into_iter().flatten().filter(|error| !error.is_io_error());
         faults.extend(errors.map(|error| format!("cycle {cycle}: a client got {error}")));
         server = Server::start(&launch).await?;
         let mut connection = connect(&client).await?;
-        for (number, acknowledged) in acknowledged.iter().map(|steps| steps.load(Ordering::SeqCst)).enumerate() {
-            let found: [Option<i64>; 5] = redis::cmd("MGET").arg(&keys(cycle, number)).query_async(&mut connection).await?;
+        for (number, acknowledged) in
+            acknowledged.iter().map(|steps| steps.load(Ordering::SeqCst)).enumerate()
+        {
+            let found: [Option<i64>; 5] =
+                redis::cmd("MGET").arg(&keys(cycle, number)).query_async(&mut connection).await?;
             let [from, to, x, y, last] = found.map(Option::unwrap_or_default);
             if from != -to || x != y || ![acknowledged, last, x, to, acknowledged + 1].is_sorted() {
                 faults.push(format!("cycle {cycle}: client {number} had {acknowledged} steps acknowledged, and its keys are {found:?}"));
@@ -53,7 +65,11 @@ pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<Report> {
             (transfers, steps) = (transfers + to, steps + acknowledged);
         }
         let counted: i64 = redis::cmd("GET").arg(HOT).query_async(&mut connection).await?;
-        faults.extend((counted != transfers).then(|| format!("cycle {cycle}: the hot key has {counted} of {transfers} transfers")));
+        faults.extend(
+            (counted != transfers).then(|| {
+                format!("cycle {cycle}: the hot key has {counted} of {transfers} transfers")
+            }),
+        );
         if !faults.is_empty() {
             break;
         }
@@ -68,7 +84,9 @@ fn keys(cycle: u32, client: usize) -> [String; 5] {
 
 /// The port may open a moment after HTTP's.
 async fn connect(client: &redis::Client) -> anyhow::Result<MultiplexedConnection> {
-    let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(Some(WAIT_MAX));
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(None)
+        .set_response_timeout(Some(WAIT_MAX));
     let connected = async {
         loop {
             match client.get_multiplexed_async_connection_with_config(&config).await {
@@ -77,15 +95,29 @@ async fn connect(client: &redis::Client) -> anyhow::Result<MultiplexedConnection
             }
         }
     };
-    tokio::time::timeout(WAIT_MAX, connected).await.context("the server does not speak Redis's protocol")
+    tokio::time::timeout(WAIT_MAX, connected)
+        .await
+        .context("the server does not speak Redis's protocol")
 }
 
 /// Sends a pipeline for each step, until one fails.
-async fn write(mut connection: MultiplexedConnection, [from, to, x, y, last]: &[String; 5], acknowledged: &AtomicI64) -> RedisResult<()> {
+async fn write(
+    mut connection: MultiplexedConnection,
+    [from, to, x, y, last]: &[String; 5],
+    acknowledged: &AtomicI64,
+) -> RedisResult<()> {
     for step in 1.. {
         let mut pipeline = redis::pipe();
         if step % 2 == 0 {
-            pipeline.cmd("MULTI").cmd("DECR").arg(from).cmd("INCR").arg(to).cmd("INCR").arg(HOT).cmd("EXEC");
+            pipeline
+                .cmd("MULTI")
+                .cmd("DECR")
+                .arg(from)
+                .cmd("INCR")
+                .arg(to)
+                .cmd("INCR")
+                .arg(HOT)
+                .cmd("EXEC");
         } else {
             pipeline.cmd("EVAL").arg((TRANSFER, 3, from, to, HOT));
         }

@@ -68,7 +68,10 @@ pub(crate) struct Put {
 impl Listener {
     /// A listener at a node that may fall behind the log. It accepts 410, and records its stream.
     pub(crate) fn resyncing() -> Self {
-        Self { rebuilt: Arc::new(Mutex::new(Rebuilt { may_resync: true, ..Rebuilt::default() })), reading: JoinSet::new() }
+        Self {
+            rebuilt: Arc::new(Mutex::new(Rebuilt { may_resync: true, ..Rebuilt::default() })),
+            reading: JoinSet::new(),
+        }
     }
 
     /// The puts since those that were forgotten.
@@ -128,7 +131,9 @@ impl Listener {
     /// "a listener rebuilt the store from 12 puts, ..."
     pub(crate) fn text(&self) -> String {
         let [puts, deletes, expired] = self.rebuilt.lock().counts;
-        format!("a listener rebuilt the store from {puts} puts, {deletes} deletes and {expired} expired entries")
+        format!(
+            "a listener rebuilt the store from {puts} puts, {deletes} deletes and {expired} expired entries"
+        )
     }
 }
 
@@ -141,9 +146,13 @@ async fn follow(client: &Client, mut changes: Changes, rebuilt: &Mutex<Rebuilt>)
                 page.into_iter().for_each(|change| rebuilt.apply(change));
                 rebuilt.cursor = changes.cursor().map(str::to_owned);
             }
-            Err(error) if may_resync && error.status() == Some(410) => changes = resync(client, rebuilt).await,
+            Err(error) if may_resync && error.status() == Some(410) => {
+                changes = resync(client, rebuilt).await
+            }
             // A damaged node answers 500 until it is replaced.
-            Err(error) if may_resync && error.status() == Some(500) => tokio::time::sleep(AFTER_ERROR).await,
+            Err(error) if may_resync && error.status() == Some(500) => {
+                tokio::time::sleep(AFTER_ERROR).await
+            }
             Err(error) if error.is_retryable() => tokio::time::sleep(AFTER_ERROR).await,
             Err(error) => {
                 rebuilt.lock().fault = Some(format!("the feed says {error}"));
@@ -188,7 +197,11 @@ impl Rebuilt {
                 *puts += 1;
                 if self.may_resync {
                     let op = entry.value.as_deref().and_then(value::author).map(|(op, _)| op);
-                    self.stream.puts.push(Put { revision: entry.revision.0, key: entry.key.as_str().to_owned(), op });
+                    self.stream.puts.push(Put {
+                        revision: entry.revision.0,
+                        key: entry.key.as_str().to_owned(),
+                        op,
+                    });
                 }
                 self.entries.insert(entry.key.as_str().to_owned(), entry);
             }
@@ -202,7 +215,9 @@ impl Rebuilt {
                 // An entry that had expired before a resync was not among its entries.
                 let was_hidden = ended.is_none() && self.resyncs > 0;
                 if ended.as_ref().map(|entry| entry.revision) != Some(revision) && !was_hidden {
-                    self.fault = Some(format!("{key} expired with revision {revision}, and the feed had told of {ended:?}"));
+                    self.fault = Some(format!(
+                        "{key} expired with revision {revision}, and the feed had told of {ended:?}"
+                    ));
                 }
                 self.expired.insert(key.as_str().to_owned(), revision.0);
             }
@@ -213,14 +228,21 @@ impl Rebuilt {
         let mut differences: Vec<String> = self.fault.iter().cloned().collect();
         for (key, entry) in shown {
             let told = self.entries.get(key).map(read);
-            let has_expired = told.is_none() && entry.expires && self.expired.get(key) == Some(&entry.revision);
+            let has_expired =
+                told.is_none() && entry.expires && self.expired.get(key) == Some(&entry.revision);
             if told.as_ref() != Some(entry) && !has_expired {
                 let told = told.map(|told| told.revision);
-                differences.push(format!("{key} has revision {}, and the feed told of {told:?}", entry.revision));
+                differences.push(format!(
+                    "{key} has revision {}, and the feed told of {told:?}",
+                    entry.revision
+                ));
             }
         }
-        let more = self.entries.iter().filter(|(key, entry)| !shown.contains_key(*key) && !is_over(entry));
-        differences.extend(more.map(|(key, entry)| format!("{key} is not there, and the feed told of revision {}", entry.revision)));
+        let more =
+            self.entries.iter().filter(|(key, entry)| !shown.contains_key(*key) && !is_over(entry));
+        differences.extend(more.map(|(key, entry)| {
+            format!("{key} is not there, and the feed told of revision {}", entry.revision)
+        }));
         differences
     }
 }

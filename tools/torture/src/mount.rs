@@ -23,34 +23,57 @@ pub(crate) struct Disk {
 
 impl Disk {
     /// Creates a disk image of `mib` MiB in `scratch`, and mounts it. The inner error is the reason why this machine can't do that.
-    pub(crate) fn mounted(scratch: &Path, name: &str, mib: u64) -> anyhow::Result<Result<Disk, String>> {
+    pub(crate) fn mounted(
+        scratch: &Path,
+        name: &str,
+        mib: u64,
+    ) -> anyhow::Result<Result<Disk, String>> {
         Disk::made(scratch, name, mib, &[])
     }
 
     /// The same, with room for so many files and folders.
-    pub(crate) fn with_inodes(scratch: &Path, name: &str, mib: u64, inodes: u32) -> anyhow::Result<Result<Disk, String>> {
+    pub(crate) fn with_inodes(
+        scratch: &Path,
+        name: &str,
+        mib: u64,
+        inodes: u32,
+    ) -> anyhow::Result<Result<Disk, String>> {
         Disk::made(scratch, name, mib, &["-N", &inodes.to_string()])
     }
 
-    fn made(scratch: &Path, name: &str, mib: u64, options: &[&str]) -> anyhow::Result<Result<Disk, String>> {
+    fn made(
+        scratch: &Path,
+        name: &str,
+        mib: u64,
+        options: &[&str],
+    ) -> anyhow::Result<Result<Disk, String>> {
         let image = scratch.join(format!("{name}.img"));
         let path = scratch.join(format!("{name}.mnt"));
         std::fs::create_dir_all(&path)?;
         File::create(&image)?.set_len(mib << 20)?;
-        let words = ["-q", "-F", "-m", "0"].iter().chain(options).map(AsRef::as_ref).chain([image.as_os_str()]);
+        let words = ["-q", "-F", "-m", "0"]
+            .iter()
+            .chain(options)
+            .map(AsRef::as_ref)
+            .chain([image.as_os_str()]);
         if let Err(error) = command("mkfs.ext4", words) {
             return Ok(Err(format!("{error:#}")));
         }
         let mut disk = Disk { image, path, mounted: false };
         match disk.mount() {
             Ok(()) => Ok(Ok(disk)),
-            Err(error) => Ok(Err(format!("a loop device cannot be mounted (root is needed): {error:#}"))),
+            Err(error) => {
+                Ok(Err(format!("a loop device cannot be mounted (root is needed): {error:#}")))
+            }
         }
     }
 
     /// Mounts the image.
     pub(crate) fn mount(&mut self) -> anyhow::Result<()> {
-        command("mount", ["-o".as_ref(), "loop".as_ref(), self.image.as_os_str(), self.path.as_os_str()])?;
+        command(
+            "mount",
+            ["-o".as_ref(), "loop".as_ref(), self.image.as_os_str(), self.path.as_os_str()],
+        )?;
         self.mounted = true;
         Ok(())
     }
@@ -87,9 +110,15 @@ impl Drop for Disk {
     }
 }
 
-fn command<'a>(program: &str, arguments: impl IntoIterator<Item = &'a OsStr>) -> anyhow::Result<()> {
-    let output =
-        Command::new(program).args(arguments).stdin(Stdio::null()).output().with_context(|| format!("{program} cannot be started"))?;
+fn command<'a>(
+    program: &str,
+    arguments: impl IntoIterator<Item = &'a OsStr>,
+) -> anyhow::Result<()> {
+    let output = Command::new(program)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output()
+        .with_context(|| format!("{program} cannot be started"))?;
     let said = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(output.status.success(), "{program} failed: {}", said.trim());
     Ok(())

@@ -21,12 +21,20 @@ const SAMPLE: usize = 8;
 pub(crate) async fn scan(client: &Client) -> anyhow::Result<Scan> {
     let began = Instant::now();
     let mut contents = Contents::new();
-    let query = PageQuery { prefix: Some(PREFIX.to_owned()), page_entries_max: Some(100), ..PageQuery::default() };
+    let query = PageQuery {
+        prefix: Some(PREFIX.to_owned()),
+        page_entries_max: Some(100),
+        ..PageQuery::default()
+    };
     let mut pages = client.pages(&query);
     while let Some(page) = pages.next_page().await.context("reading a page")? {
         for entry in page {
             let value = entry.value.context("an entry of a page has no value")?;
-            let read = ReadEntry { revision: entry.revision.0, value, expires: entry.expires_at.is_some() };
+            let read = ReadEntry {
+                revision: entry.revision.0,
+                value,
+                expires: entry.expires_at.is_some(),
+            };
             let again = contents.insert(entry.key.as_str().to_owned(), read);
             anyhow::ensure!(again.is_none(), "the pages name {:?} twice", entry.key.as_str());
         }
@@ -34,7 +42,10 @@ pub(crate) async fn scan(client: &Client) -> anyhow::Result<Scan> {
     let during = ReadInterval { began, ended: Instant::now() };
     for (name, entry) in contents.iter().filter(|(_, entry)| !entry.expires).step_by(SAMPLE) {
         let value = request::get(client, name).await?;
-        anyhow::ensure!(value.as_ref() == Some(&entry.value), "{name:?} read alone is not what the page said");
+        anyhow::ensure!(
+            value.as_ref() == Some(&entry.value),
+            "{name:?} read alone is not what the page said"
+        );
     }
     Ok(Scan { contents, during })
 }

@@ -24,10 +24,21 @@ pub(crate) struct Repeats {
 }
 
 /// Retries the newest idempotent requests among `ops`, whose effects are in `now`. What the retries apply is recorded in `journal`.
-pub(crate) async fn repeat(client: &Client, journal: &Journal, ops: &[Op], now: &Contents) -> anyhow::Result<Repeats> {
-    let visible: HashMap<u64, u64> = now.values().filter_map(|entry| Some((value::author(&entry.value)?.0, entry.revision))).collect();
+pub(crate) async fn repeat(
+    client: &Client,
+    journal: &Journal,
+    ops: &[Op],
+    now: &Contents,
+) -> anyhow::Result<Repeats> {
+    let visible: HashMap<u64, u64> = now
+        .values()
+        .filter_map(|entry| Some((value::author(&entry.value)?.0, entry.revision)))
+        .collect();
     let mut repeats = Repeats::default();
-    let repeatable = ops.iter().rev().filter(|op| op.idempotency.is_some() && !matches!(op.answer, Answer::NotApplied));
+    let repeatable = ops
+        .iter()
+        .rev()
+        .filter(|op| op.idempotency.is_some() && !matches!(op.answer, Answer::NotApplied));
     for op in repeatable.take(REPEATS_MAX) {
         let ticket = journal.begin(Some(op.id), op.writes.clone(), None, op.idempotency.clone());
         let ack = request::send(client, op).await?;
@@ -44,7 +55,11 @@ pub(crate) async fn repeat(client: &Client, journal: &Journal, ops: &[Op], now: 
         }
         if let Some(detail) = judge(first, &ack) {
             let key = op.writes.first().map(|write| write.key.clone()).unwrap_or_default();
-            repeats.faults.push(Fault { kind: FaultKind::AppliedTwice, key, detail: format!("operation {}: {detail}", op.id) });
+            repeats.faults.push(Fault {
+                kind: FaultKind::AppliedTwice,
+                key,
+                detail: format!("operation {}: {detail}", op.id),
+            });
         }
     }
     Ok(repeats)

@@ -65,7 +65,11 @@ impl Rounds {
     }
 
     /// Waits until every kind of request was acknowledged since the counts in `before`.
-    pub(crate) async fn until_all_kinds_since(load: &Load, before: &Counts, longest: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn until_all_kinds_since(
+        load: &Load,
+        before: &Counts,
+        longest: Duration,
+    ) -> anyhow::Result<()> {
         let deadline = Instant::now() + longest;
         loop {
             let missing = load.shared.counts.missing_since(before);
@@ -98,7 +102,9 @@ impl Rounds {
         let ops = self.journal.take();
         self.counts.add_all(&shared.counts);
         self.faults.append(&mut shared.faults.lock());
-        self.unknown += ops.iter().filter(|op| matches!(op.answer, crate::journal::Answer::Unknown)).count() as u64;
+        self.unknown +=
+            ops.iter().filter(|op| matches!(op.answer, crate::journal::Answer::Unknown)).count()
+                as u64;
         ops
     }
 
@@ -108,7 +114,12 @@ impl Rounds {
     }
 
     /// Verifies the data after a crash against the journal, then retries idempotent requests.
-    pub(crate) async fn check(&mut self, client: &Client, round: u32, ops: &[Op]) -> anyhow::Result<()> {
+    pub(crate) async fn check(
+        &mut self,
+        client: &Client,
+        round: u32,
+        ops: &[Op],
+    ) -> anyhow::Result<()> {
         let shown = self.compare(client, round, ops).await?;
         let repeats = repeat::repeat(client, &self.journal, ops, &shown).await?;
         self.faults.extend(repeats.faults.iter().map(|fault| format!("crash {round}: {fault}")));
@@ -118,27 +129,43 @@ impl Rounds {
     }
 
     /// Verifies the data after a crash against the journal, and returns it. Writes nothing, so the disk may be full.
-    pub(crate) async fn compare(&mut self, client: &Client, round: u32, ops: &[Op]) -> anyhow::Result<Contents> {
-        let scan = observe::scan(client).await.with_context(|| format!("reading the store after crash {round}"))?;
+    pub(crate) async fn compare(
+        &mut self,
+        client: &Client,
+        round: u32,
+        ops: &[Op],
+    ) -> anyhow::Result<Contents> {
+        let scan = observe::scan(client)
+            .await
+            .with_context(|| format!("reading the store after crash {round}"))?;
         let faults = verify(&self.before, ops, &scan.contents, scan.during);
         self.faults.extend(faults.iter().map(|fault| format!("crash {round}: {fault}")));
         if let Some(listener) = &self.listener {
             let differences = listener.compare(&scan.contents).await;
-            self.faults.extend(differences.iter().map(|difference| format!("crash {round}: {difference}")));
+            self.faults.extend(
+                differences.iter().map(|difference| format!("crash {round}: {difference}")),
+            );
         }
         self.before = self.before.after(ops, &scan.contents);
         Ok(scan.contents)
     }
 
     /// Verifies the requests that the last check retried.
-    pub(crate) async fn check_repeats(&mut self, client: &Client, round: u32) -> anyhow::Result<()> {
+    pub(crate) async fn check_repeats(
+        &mut self,
+        client: &Client,
+        round: u32,
+    ) -> anyhow::Result<()> {
         let repeated = self.journal.take();
         self.check(client, round, &repeated).await
     }
 
     /// A summary of the counts.
     pub(crate) fn text(&self) -> String {
-        let listener = self.listener.as_ref().map_or_else(String::new, |listener| format!("; {}", listener.text()));
+        let listener = self
+            .listener
+            .as_ref()
+            .map_or_else(String::new, |listener| format!("; {}", listener.text()));
         format!(
             "{} acknowledged ({}); {} without an answer; repeated after a crash: {} answered before it, {} not{listener}",
             self.counts.total(),

@@ -20,9 +20,14 @@ impl Server {
     /// Starts a server and waits until it listens.
     pub(crate) async fn start(launch: &Launch) -> anyhow::Result<Server> {
         let mut process = launch.start()?;
-        let listens = || async { TcpStream::connect((Ipv4Addr::LOCALHOST, launch.port())).await.is_ok() };
+        let listens =
+            || async { TcpStream::connect((Ipv4Addr::LOCALHOST, launch.port())).await.is_ok() };
         let started_in = process.wait_ready(listens).await?;
-        Ok(Server { process, client: Client::new(&launch.url(), None)?.with_retries(Retries::KeyedWrites), started_in })
+        Ok(Server {
+            process,
+            client: Client::new(&launch.url(), None)?.with_retries(Retries::KeyedWrites),
+            started_in,
+        })
     }
 
     /// Sends SIGKILL and waits for the exit.

@@ -21,8 +21,17 @@ impl Shim {
         let (source, library) = (scratch.join("fail.c"), scratch.join("fail.so"));
         std::fs::write(&source, SOURCE)?;
         let arguments = ["-shared", "-fPIC", "-O1", "-Wall", "-Werror", "-o"].map(Path::new);
-        let output = tokio::process::Command::new("cc").args(arguments).args([&library, &source]).stdin(Stdio::null()).output().await?;
-        anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+        let output = tokio::process::Command::new("cc")
+            .args(arguments)
+            .args([&library, &source])
+            .stdin(Stdio::null())
+            .output()
+            .await?;
+        anyhow::ensure!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
         Ok(Shim { library })
     }
 
@@ -30,7 +39,10 @@ impl Shim {
     pub(crate) fn launch(&self, setup: &Setup, name: &str) -> anyhow::Result<(Launch, PathBuf)> {
         let trigger = setup.scratch.join(format!("{name}.trigger"));
         let mut launch = setup.launch(name)?;
-        launch.environment.extend([("LD_PRELOAD", self.library.clone().into()), ("TORTURE_TRIGGER", trigger.clone().into())]);
+        launch.environment.extend([
+            ("LD_PRELOAD", self.library.clone().into()),
+            ("TORTURE_TRIGGER", trigger.clone().into()),
+        ]);
         Ok((launch, trigger))
     }
 }

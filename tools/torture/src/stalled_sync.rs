@@ -29,7 +29,9 @@ const RETURN_MAX: Duration = Duration::from_secs(10);
 pub(crate) async fn run(setup: &Setup, stall: Duration) -> anyhow::Result<Report> {
     let shim = match Shim::compile(&setup.scratch).await {
         Ok(shim) => shim,
-        Err(error) => return not_run(format!("the library for fault injection can't be compiled: {error:#}")),
+        Err(error) => {
+            return not_run(format!("the library for fault injection can't be compiled: {error:#}"));
+        }
     };
     let (launch, trigger) = shim.launch(setup, "stalled-sync")?;
     let mut server = Server::start(&launch).await?;
@@ -38,7 +40,10 @@ pub(crate) async fn run(setup: &Setup, stall: Duration) -> anyhow::Result<Report
     std::fs::write(&trigger, "stall")?;
     let began = Instant::now();
     let writer = client.clone();
-    let write = tokio::spawn(async move { (request::put(&writer, "during", "2".into()).await, Instant::now()) });
+    let write =
+        tokio::spawn(
+            async move { (request::put(&writer, "during", "2".into()).await, Instant::now()) },
+        );
     let mut answers = Answers::default();
     while began.elapsed() < stall && answers.faults.is_empty() {
         answers.ask(&client, launch.port(), began).await;
@@ -52,15 +57,23 @@ pub(crate) async fn run(setup: &Setup, stall: Duration) -> anyhow::Result<Report
     if faults.is_empty() {
         faults.extend(wrong_answer(&answer, answered < ended, stall));
     }
-    if stall > REPORTED_MAX && faults.is_empty() && answers.stalled_after.is_none_or(|after| after > REPORTED_MAX) {
-        faults.push(format!("health said `stalled` after {:?}, and should within {REPORTED_MAX:?}", answers.stalled_after));
+    if stall > REPORTED_MAX
+        && faults.is_empty()
+        && answers.stalled_after.is_none_or(|after| after > REPORTED_MAX)
+    {
+        faults.push(format!(
+            "health said `stalled` after {:?}, and should within {REPORTED_MAX:?}",
+            answers.stalled_after
+        ));
     }
     let back = returns(&client, ended).await?;
     if request::get(&client, "during").await?.as_deref() != Some(b"2".as_slice()) {
         faults.push("the write whose sync stalled and succeeded is not there".to_owned());
     }
     server.stop().await?;
-    let told = answers.stalled_after.map_or_else(String::new, |after| format!(", `stalled` told after {after:.1?}"));
+    let told = answers
+        .stalled_after
+        .map_or_else(String::new, |after| format!(", `stalled` told after {after:.1?}"));
     let counted = format!(
         "{stall:?}{told}; meanwhile {} answers to reads, health and /livez, the slowest in {:.2?}; a write succeeded {back:.2?} after it",
         answers.count, answers.slowest
@@ -93,15 +106,24 @@ impl Answers {
         }
     }
 
-    async fn timed<T>(&mut self, what: &str, began: Instant, answer: impl Future<Output = anyhow::Result<T>>) -> Option<T> {
+    async fn timed<T>(
+        &mut self,
+        what: &str,
+        began: Instant,
+        answer: impl Future<Output = anyhow::Result<T>>,
+    ) -> Option<T> {
         let (asked, at) = (Instant::now(), began.elapsed());
         let answer = timeout(ANSWER_MAX, answer).await;
         self.count += 1;
         self.slowest = self.slowest.max(asked.elapsed());
         match answer {
             Ok(Ok(answer)) => return Some(answer),
-            Ok(Err(error)) => self.faults.push(format!("{what}, {at:.1?} after the sync began: {error:#}")),
-            Err(_) => self.faults.push(format!("{what}, asked {at:.1?} after the sync began, had no answer within {ANSWER_MAX:?}")),
+            Ok(Err(error)) => {
+                self.faults.push(format!("{what}, {at:.1?} after the sync began: {error:#}"))
+            }
+            Err(_) => self.faults.push(format!(
+                "{what}, asked {at:.1?} after the sync began, had no answer within {ANSWER_MAX:?}"
+            )),
         }
         None
     }
@@ -110,7 +132,12 @@ impl Answers {
 /// The client's own question for readiness goes further than this one.
 async fn livez(port: u16) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
-    stream.write_all(format!("GET /livez HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n\r\n").as_bytes()).await?;
+    stream
+        .write_all(
+            format!("GET /livez HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n\r\n")
+                .as_bytes(),
+        )
+        .await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     anyhow::ensure!(answer.starts_with("HTTP/1.1 200 "), "answered {answer:?}");
@@ -118,11 +145,17 @@ async fn livez(port: u16) -> anyhow::Result<()> {
 }
 
 /// What is wrong with the answer to the write that waited for the sync.
-fn wrong_answer(answer: &Result<(), ClientError>, is_early: bool, stall: Duration) -> Option<String> {
+fn wrong_answer(
+    answer: &Result<(), ClientError>,
+    is_early: bool,
+    stall: Duration,
+) -> Option<String> {
     match answer {
         Ok(()) if is_early => Some("a write was acknowledged before its sync had ended".to_owned()),
         Ok(()) if stall > REPORTED_MAX => Some(format!("a write waited {stall:?} for its answer")),
-        Err(error) if stall < REPORTED_MAX || !is_early || error.outcome() != WriteOutcome::Unknown => {
+        Err(error)
+            if stall < REPORTED_MAX || !is_early || error.outcome() != WriteOutcome::Unknown =>
+        {
             Some(format!("the write that waited for the sync was answered: {error:?}"))
         }
         Ok(()) | Err(_) => None,
@@ -134,7 +167,9 @@ async fn returns(client: &Client, ended: Instant) -> anyhow::Result<Duration> {
     loop {
         match request::put(client, "after", "3".into()).await {
             Ok(()) => return Ok(ended.elapsed()),
-            Err(error) if ended.elapsed() > RETURN_MAX => return Err(error).context("a write after the stall"),
+            Err(error) if ended.elapsed() > RETURN_MAX => {
+                return Err(error).context("a write after the stall");
+            }
             Err(_) => tokio::time::sleep(ASK_EVERY).await,
         }
     }

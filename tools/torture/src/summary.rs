@@ -25,7 +25,9 @@ const FAULTS_SHOWN: usize = 20;
 impl Summary {
     /// Adds a result. An error of the test itself counts as a failure, since the test has shown nothing.
     pub(crate) fn add(&mut self, part: &'static str, result: anyhow::Result<Report>) {
-        let report = result.unwrap_or_else(|error| Report::Broken(vec![format!("the test was aborted: {error:#}")]));
+        let report = result.unwrap_or_else(|error| {
+            Report::Broken(vec![format!("the test was aborted: {error:#}")])
+        });
         say(&format!("{part}: {}", report.line()));
         if let Report::Broken(faults) = &report {
             for fault in faults.iter().take(FAULTS_SHOWN) {
@@ -113,7 +115,10 @@ mod tests {
         let passed = || Report::Passed(String::new());
         assert_eq!(code(vec![passed(), passed()]), 0);
         assert_eq!(code(vec![passed(), Report::NotRun(String::new())]), 3);
-        assert_eq!(code(vec![Report::NotRun(String::new()), Report::Broken(vec![String::new()])]), 1);
+        assert_eq!(
+            code(vec![Report::NotRun(String::new()), Report::Broken(vec![String::new()])]),
+            1
+        );
         assert_eq!(code(vec![]), 3, "nothing ran");
     }
 }

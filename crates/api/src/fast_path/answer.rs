@@ -45,13 +45,22 @@ impl<'a> Answers<'a> {
         let out = &mut self.bytes;
         out.reserve(512 + body.len());
         let is_new = stored.is_some_and(|(_, is_new)| is_new);
-        out.extend_from_slice(if is_new { b"HTTP/1.1 201 Created\r\n" } else { b"HTTP/1.1 200 OK\r\n" });
+        out.extend_from_slice(if is_new {
+            b"HTTP/1.1 201 Created\r\n"
+        } else {
+            b"HTTP/1.1 200 OK\r\n"
+        });
         let is_kept = entry.header.expires_at.is_none();
-        out.extend_from_slice(if is_kept { b"cache-control: no-cache\r\n" } else { b"cache-control: no-store\r\n" });
+        out.extend_from_slice(if is_kept {
+            b"cache-control: no-cache\r\n"
+        } else {
+            b"cache-control: no-store\r\n"
+        });
         out.extend_from_slice(b"vary: Accept\r\ncontent-type: application/json\r\netag: \"");
         write_number(out, entry.header.revision.0);
         out.extend_from_slice(b"\"\r\n");
-        if let Some(location) = stored.filter(|_| is_new).and_then(|(name, _)| key::location(name)) {
+        if let Some(location) = stored.filter(|_| is_new).and_then(|(name, _)| key::location(name))
+        {
             write_field(out, "location", location.as_bytes());
         }
         if let Some(name) = stored.and_then(|(name, _)| key::kv_key(name)) {
@@ -71,8 +80,12 @@ impl<'a> Answers<'a> {
     }
 
     /// Adds an answer of the views. Gives back one that only hyper can send: it is long, or ends the connection.
-    pub(super) async fn response(&mut self, answer: Response) -> Result<Option<Response>, axum::Error> {
-        let is_short = answer.body().size_hint().exact().is_some_and(|length| length <= BODY_BYTES_MAX);
+    pub(super) async fn response(
+        &mut self,
+        answer: Response,
+    ) -> Result<Option<Response>, axum::Error> {
+        let is_short =
+            answer.body().size_hint().exact().is_some_and(|length| length <= BODY_BYTES_MAX);
         if !is_short || answer.headers().contains_key(header::CONNECTION) {
             return Ok(Some(answer));
         }
@@ -141,7 +154,14 @@ mod tests {
     #[test]
     fn buffers_do_not_keep_the_size_of_their_largest_answer() {
         let (at, closing) = (Timestamp::ZERO, Closing::default());
-        let header = Header { version: 1, revision: Revision(1), created_at: at, updated_at: at, expires_at: None, value_len: 4_096 };
+        let header = Header {
+            version: 1,
+            revision: Revision(1),
+            created_at: at,
+            updated_at: at,
+            expires_at: None,
+            value_len: 4_096,
+        };
         let entry = Entry::new(Key::new("a").unwrap(), header, Value::from("\u{1}".repeat(4_096)));
         let mut answers = Answers::new(&closing);
         answers.entry(&entry, None);

@@ -89,7 +89,11 @@ impl<'a> FastPath<'a> {
     }
 
     /// Answers plain requests until another one comes. `idle` ends after the time for which an idle connection is kept.
-    pub(crate) async fn serve<S, R>(&mut self, stream: &mut GuardedIo<S, R>, mut idle: Idle<'_>) -> io::Result<Left>
+    pub(crate) async fn serve<S, R>(
+        &mut self,
+        stream: &mut GuardedIo<S, R>,
+        mut idle: Idle<'_>,
+    ) -> io::Result<Left>
     where
         S: AsyncRead + AsyncWrite + Unpin,
         R: FnMut(u64) -> bool + Unpin,
@@ -104,7 +108,11 @@ impl<'a> FastPath<'a> {
     }
 
     /// Answers the requests that have come. How the fast path ends, where it does.
-    async fn answer_all<S, R>(&mut self, stream: &mut GuardedIo<S, R>, input: &mut Vec<u8>) -> io::Result<Option<Left>>
+    async fn answer_all<S, R>(
+        &mut self,
+        stream: &mut GuardedIo<S, R>,
+        input: &mut Vec<u8>,
+    ) -> io::Result<Option<Left>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
         R: FnMut(u64) -> bool + Unpin,
@@ -126,7 +134,10 @@ impl<'a> FastPath<'a> {
                 }
                 Parsed::Plain(_) | Parsed::Other => (0, Done::Refused),
             };
-            if !matches!(done, Done::Answered) || self.answers.closes || self.answers.bytes.len() >= SENT_BYTES_MAX {
+            if !matches!(done, Done::Answered)
+                || self.answers.closes
+                || self.answers.bytes.len() >= SENT_BYTES_MAX
+            {
                 self.send(stream).await?;
             }
             match done {
@@ -134,7 +145,9 @@ impl<'a> FastPath<'a> {
                 Done::Abandoned => return Ok(Some(Left::Closed)),
                 Done::Answered => drop(input.drain(..length)),
                 Done::Refused => return Ok(Some(Left::Rest(std::mem::take(input), None))),
-                Done::Long(answer) => return Ok(Some(Left::Rest(std::mem::take(input), Some(answer)))),
+                Done::Long(answer) => {
+                    return Ok(Some(Left::Rest(std::mem::take(input), Some(answer))));
+                }
             }
         }
         self.send(stream).await?;
@@ -142,7 +155,12 @@ impl<'a> FastPath<'a> {
     }
 
     /// Reads more of a request, if it comes at once.
-    async fn has_rest<S: AsyncRead + Unpin>(&self, stream: &mut S, input: &mut Vec<u8>, has_head: bool) -> io::Result<bool> {
+    async fn has_rest<S: AsyncRead + Unpin>(
+        &self,
+        stream: &mut S,
+        input: &mut Vec<u8>,
+        has_head: bool,
+    ) -> io::Result<bool> {
         if has_head {
             self.watch.begin();
         }
@@ -152,7 +170,12 @@ impl<'a> FastPath<'a> {
     }
 
     /// Reads what comes next; `false` where nothing does for too long, or the client has gone, or the server stops.
-    async fn wait<S: AsyncRead + Unpin>(&self, stream: &mut S, input: &mut Vec<u8>, idle: &mut Idle<'_>) -> io::Result<bool> {
+    async fn wait<S: AsyncRead + Unpin>(
+        &self,
+        stream: &mut S,
+        input: &mut Vec<u8>,
+        idle: &mut Idle<'_>,
+    ) -> io::Result<bool> {
         input.reserve(READ_BYTES);
         poll_fn(|cx| {
             if let Poll::Ready(read) = poll_read_buf(Pin::new(&mut *stream), cx, input) {
@@ -208,9 +231,13 @@ impl<'a> FastPath<'a> {
         let key = key::of_path(plain.key).map_err(|_| None)?;
         let session = self.client.enter(api, plain, 0).ok_or(None)?;
         let exchange = Exchange::plain(Operation::ReadValue);
-        let read = async { Ok(session.read_value(&key, Projection::Full, Consistency::Linearizable).await) };
+        let read = async {
+            Ok(session.read_value(&key, Projection::Full, Consistency::Linearizable).await)
+        };
         match catching(read).await {
-            Ok(Ok(ReadAnswer { entry: Some(entry), .. })) if entry.header.value_len <= INLINE_VALUE_BYTES_MAX as u64 => {
+            Ok(Ok(ReadAnswer { entry: Some(entry), .. }))
+                if entry.header.value_len <= INLINE_VALUE_BYTES_MAX as u64 =>
+            {
                 self.answers.entry(&entry, None);
                 exchange.answered(api, StatusCode::OK);
                 Ok(())
@@ -223,9 +250,11 @@ impl<'a> FastPath<'a> {
     async fn put(&mut self, api: &Shared, plain: &Plain<'_>) -> Result<(), Option<Response>> {
         let key = key::of_path(plain.key).map_err(|_| None)?;
         let PutBody { value, expiry } = parse_put(plain.body).map_err(|_| None)?;
-        let session = self.client.enter(api, plain, plain.body.len() as u64 * BODY_COPIES).ok_or(None)?;
+        let session =
+            self.client.enter(api, plain, plain.body.len() as u64 * BODY_COPIES).ok_or(None)?;
         let exchange = Exchange::plain(Operation::PutValue);
-        let put = PutValue { key: key.clone(), value, expiry, condition: None, idempotency_key: None };
+        let put =
+            PutValue { key: key.clone(), value, expiry, condition: None, idempotency_key: None };
         match catching(async { session.put_value(put).await.map_err(Problem::from) }).await {
             Ok(PutAnswer::Stored { entry, created, replayed: false }) => {
                 self.answers.entry(&entry, Some((&key, created)));
@@ -249,7 +278,12 @@ struct Client {
 
 impl Client {
     /// Admits a request. Where it is refused nothing is taken or reported: it goes the views' way, which answers with the reason.
-    fn enter<'a>(&'a mut self, api: &'a Shared, plain: &Plain<'_>, bytes: u64) -> Option<Session<'a>> {
+    fn enter<'a>(
+        &'a mut self,
+        api: &'a Shared,
+        plain: &Plain<'_>,
+        bytes: u64,
+    ) -> Option<Session<'a>> {
         if plain.host.is_empty() || self.host != plain.host {
             std::str::from_utf8(plain.host).ok().filter(|host| api.hosts.admits(host))?;
             plain.host.clone_into(&mut self.host);

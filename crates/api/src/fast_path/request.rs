@@ -31,7 +31,8 @@ const WITHOUT_EFFECT: [&str; 13] = [
     "x-real-ip",
 ];
 /// Fields by which hyper frames messages and closes connections, beside those that are read here.
-const OF_FRAMING: [&str; 7] = ["transfer-encoding", "expect", "upgrade", "te", "trailer", "keep-alive", "proxy-connection"];
+const OF_FRAMING: [&str; 7] =
+    ["transfer-encoding", "expect", "upgrade", "te", "trailer", "keep-alive", "proxy-connection"];
 
 /// What bytes begin with.
 #[derive(Debug, PartialEq, Eq)]
@@ -84,9 +85,13 @@ pub(super) fn parse(bytes: &[u8]) -> Parsed<'_> {
         Ok(Status::Partial) if bytes.len() <= PART_BYTES_MAX => return Parsed::Partial(false),
         _ => return Parsed::Other,
     };
-    let Some(Head { shape, key, host, authorization, length }) = Head::of(&request) else { return Parsed::Other };
+    let Some(Head { shape, key, host, authorization, length }) = Head::of(&request) else {
+        return Parsed::Other;
+    };
     match (bytes.get(head..head + length), bytes.get(..head + length)) {
-        (Some(body), Some(bytes)) => Parsed::Plain(Plain { shape, key, host, authorization, body, bytes }),
+        (Some(body), Some(bytes)) => {
+            Parsed::Plain(Plain { shape, key, host, authorization, body, bytes })
+        }
         _ => Parsed::Partial(true),
     }
 }
@@ -103,11 +108,14 @@ struct Head<'a> {
 impl<'a> Head<'a> {
     fn of(request: &httparse::Request<'_, 'a>) -> Option<Self> {
         let (method, path) = (request.method?, request.path?);
-        let key = path.strip_prefix(KV).filter(|key| request.version == Some(1) && !key.is_empty() && key.bytes().all(is_plain))?;
+        let key = path.strip_prefix(KV).filter(|key| {
+            request.version == Some(1) && !key.is_empty() && key.bytes().all(is_plain)
+        })?;
         if !matches!(method, "GET" | "PUT" | "PATCH" | "DELETE") {
             return None;
         }
-        let (mut host, mut authorization, mut length, mut is_json, mut is_special) = (None, None, None, false, false);
+        let (mut host, mut authorization, mut length, mut is_json, mut is_special) =
+            (None, None, None, false, false);
         for Header { name, value } in request.headers.iter() {
             let is = |known: &str| name.eq_ignore_ascii_case(known);
             if is("host") {
@@ -142,7 +150,11 @@ impl<'a> Head<'a> {
 
 /// Whether a byte means the same to every reader of a path.
 const fn is_plain(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~' | b':' | b'/' | b'%' | b'@' | b'+' | b',' | b'=' | b'!')
+    byte.is_ascii_alphanumeric()
+        || matches!(
+            byte,
+            b'-' | b'.' | b'_' | b'~' | b':' | b'/' | b'%' | b'@' | b'+' | b',' | b'=' | b'!'
+        )
 }
 
 fn length_of(digits: &[u8]) -> Option<usize> {
@@ -159,9 +171,13 @@ impl Plain<'_> {
         parsed.parse(self.bytes).ok()?;
         let mut headers = HeaderMap::with_capacity(parsed.headers.len());
         for Header { name, value } in parsed.headers.iter() {
-            headers.append(HeaderName::from_bytes(name.as_bytes()).ok()?, HeaderValue::from_bytes(value).ok()?);
+            headers.append(
+                HeaderName::from_bytes(name.as_bytes()).ok()?,
+                HeaderValue::from_bytes(value).ok()?,
+            );
         }
-        let body = if self.body.is_empty() { Body::empty() } else { Body::from(self.body.to_vec()) };
+        let body =
+            if self.body.is_empty() { Body::empty() } else { Body::from(self.body.to_vec()) };
         let mut request = Request::new(body);
         *request.method_mut() = Method::from_bytes(parsed.method?.as_bytes()).ok()?;
         *request.uri_mut() = Uri::try_from(parsed.path?).ok()?;
@@ -178,7 +194,11 @@ mod tests {
         let bytes = format!("{}\r\n\r\n{body}", head.replace('\n', "\r\n"));
         match parse(bytes.as_bytes()) {
             Parsed::Plain(plain) => {
-                assert_eq!((plain.body, plain.bytes.len()), (body.as_bytes(), bytes.len()), "{head}");
+                assert_eq!(
+                    (plain.body, plain.bytes.len()),
+                    (body.as_bytes(), bytes.len()),
+                    "{head}"
+                );
                 Some(plain.shape)
             }
             Parsed::Partial(_) | Parsed::Other => None,
@@ -192,7 +212,13 @@ mod tests {
         for (head, body, expected) in [
             (get.to_owned(), "", Some(Shape::Get)),
             (format!("{get}\nUser-Agent: curl/7.88.1\nAccept: */*"), "", Some(Shape::Get)),
-            (format!("{get}\nAccept-Encoding: identity\nConnection: keep-alive\nAuthorization: Bearer a"), "", Some(Shape::Get)),
+            (
+                format!(
+                    "{get}\nAccept-Encoding: identity\nConnection: keep-alive\nAuthorization: Bearer a"
+                ),
+                "",
+                Some(Shape::Get),
+            ),
             (format!("{get}\nIf-None-Match: \"5\""), "", Some(Shape::Special)),
             (format!("{get}\nX-Request-ID: 5"), "", Some(Shape::Special)),
             (put.to_owned(), "{\"value\":\"a\"}", Some(Shape::Put)),
@@ -234,9 +260,16 @@ mod tests {
     fn a_part_of_a_plain_request_is_waited_for() {
         let whole = b"PUT /kv-store/v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}";
         for end in 0..whole.len() {
-            assert_eq!(parse(&whole[..end]), Parsed::Partial(end + 2 >= whole.len()), "{end} bytes");
+            assert_eq!(
+                parse(&whole[..end]),
+                Parsed::Partial(end + 2 >= whole.len()),
+                "{end} bytes"
+            );
         }
-        assert_eq!(parse(b"PUT /kv-store/v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 5000\r\n\r\n"), Parsed::Other);
+        assert_eq!(
+            parse(b"PUT /kv-store/v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 5000\r\n\r\n"),
+            Parsed::Other
+        );
         assert_eq!(parse(b"\x16\x03\x01"), Parsed::Other, "TLS");
     }
 }

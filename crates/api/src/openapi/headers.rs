@@ -1,7 +1,9 @@
 //! Response headers in the OpenAPI document.
 
 use http::Method;
-use utoipa::openapi::{Components, Header, ObjectBuilder, Ref, RefOr, Response, Type, path::Operation as Described};
+use utoipa::openapi::{
+    Components, Header, ObjectBuilder, Ref, RefOr, Response, Type, path::Operation as Described,
+};
 
 use crate::operation::Route;
 
@@ -51,7 +53,11 @@ pub(super) fn describe(described: &mut Described, route: &Route) {
         let (Ok(status), RefOr::T(response)) = (status.parse::<u16>(), response) else { continue };
         let own = own.iter().map(String::as_str).filter(|_| status < 400);
         let reference = |name: &str| RefOr::Ref(Ref::new(format!("#/components/headers/{name}")));
-        response.headers = of_answer(route, status).into_iter().chain(own).map(|name| (name.to_owned(), reference(name))).collect();
+        response.headers = of_answer(route, status)
+            .into_iter()
+            .chain(own)
+            .map(|name| (name.to_owned(), reference(name)))
+            .collect();
     }
 }
 
@@ -72,7 +78,12 @@ fn of_answer(route: &Route, status: u16) -> Vec<&'static str> {
         (route.method == Method::PATCH && status == 415, &["Accept-Patch"]),
         // The key of a write is known before anything can go wrong but what every operation has in common.
         (is_write && of_key, &["KV-Key"]),
-        (is_write && !of_range && (!is_problem || (route.method == Method::DELETE && status == 404)), &["Idempotency-Replayed"]),
+        (
+            is_write
+                && !of_range
+                && (!is_problem || (route.method == Method::DELETE && status == 404)),
+            &["Idempotency-Replayed"],
+        ),
         (is_write && of_key && matches!(status, 200 | 201 | 412), &["ETag"]),
         (status == 201, &["Location"]),
         (is_kv && !is_write && matches!(status, 200 | 206 | 304 | 404), &["KV-Applied-Revision"]),
@@ -80,5 +91,10 @@ fn of_answer(route: &Route, status: u16) -> Vec<&'static str> {
         (is_kv && !is_write && of_key && matches!(status, 200 | 206), &["Accept-Ranges"]),
         (matches!(status, 206 | 416), &["Content-Range"]),
     ];
-    groups.into_iter().filter(|(applies, _)| *applies).flat_map(|(_, names)| names).copied().collect()
+    groups
+        .into_iter()
+        .filter(|(applies, _)| *applies)
+        .flat_map(|(_, names)| names)
+        .copied()
+        .collect()
 }

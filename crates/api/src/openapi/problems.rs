@@ -6,7 +6,9 @@ use std::{collections::BTreeMap, fmt::Write};
 use http::{Method, StatusCode};
 use kvstore_service::Reason;
 use serde_json::{Value, json};
-use utoipa::openapi::{Components, Content, Ref, RefOr, Response, example::Example, path::Operation as Described};
+use utoipa::openapi::{
+    Components, Content, Ref, RefOr, Response, example::Example, path::Operation as Described,
+};
 
 use crate::{
     operation::Route,
@@ -16,9 +18,23 @@ use crate::{
 pub(super) const MEDIA: &str = "application/problem+json";
 
 /// Problems of every operation: what comes before any view has a say.
-const OF_ALL: &[Kind] = &[Kind::BadRequest, Kind::HeadTimeout, Kind::WrongHost, Kind::HeadTooLarge, Kind::Internal, Kind::Overloaded];
-const OF_BODIES: &[Kind] = &[Kind::BadJson, Kind::BadItems, Kind::BodyTimeout, Kind::TooLarge, Kind::MediaType];
-const OF_WRITES: &[Kind] = &[Kind::BadCondition, Kind::PreconditionFailed, Kind::IdempotencyMismatch, Kind::OutcomeUnknown, Kind::NoSpace];
+const OF_ALL: &[Kind] = &[
+    Kind::BadRequest,
+    Kind::HeadTimeout,
+    Kind::WrongHost,
+    Kind::HeadTooLarge,
+    Kind::Internal,
+    Kind::Overloaded,
+];
+const OF_BODIES: &[Kind] =
+    &[Kind::BadJson, Kind::BadItems, Kind::BodyTimeout, Kind::TooLarge, Kind::MediaType];
+const OF_WRITES: &[Kind] = &[
+    Kind::BadCondition,
+    Kind::PreconditionFailed,
+    Kind::IdempotencyMismatch,
+    Kind::OutcomeUnknown,
+    Kind::NoSpace,
+];
 
 /// The kinds that an operation can answer with.
 fn kinds(described: &Described, route: &Route) -> Vec<Kind> {
@@ -33,7 +49,12 @@ fn kinds(described: &Described, route: &Route) -> Vec<Kind> {
         (operation.is_write(), OF_WRITES),
         (true, operation.own_problems()),
     ];
-    groups.into_iter().filter(|(applies, _)| *applies).flat_map(|(_, kinds)| kinds).copied().collect()
+    groups
+        .into_iter()
+        .filter(|(applies, _)| *applies)
+        .flat_map(|(_, kinds)| kinds)
+        .copied()
+        .collect()
 }
 
 /// Adds the problems of an operation to what its view says of its answers.
@@ -43,7 +64,11 @@ pub(super) fn describe(described: &mut Described, route: &Route) {
         by_status.entry(kind.row().0.as_u16()).or_default().push(kind);
     }
     for (status, kinds) in by_status {
-        let known = described.responses.responses.entry(status.to_string()).or_insert_with(|| RefOr::T(Response::new(meaning(status))));
+        let known = described
+            .responses
+            .responses
+            .entry(status.to_string())
+            .or_insert_with(|| RefOr::T(Response::new(meaning(status))));
         let RefOr::T(response) = known else { continue };
         if route.method == Method::HEAD {
             continue;
@@ -51,7 +76,10 @@ pub(super) fn describe(described: &mut Described, route: &Route) {
         let mut content = Content::new(Some(Ref::from_schema_name("Problem")));
         for kind in kinds {
             let name = example_name(kind, route.operation.is_write());
-            content.examples.insert(name.clone(), RefOr::Ref(Ref::new(format!("#/components/examples/{name}"))));
+            content.examples.insert(
+                name.clone(),
+                RefOr::Ref(Ref::new(format!("#/components/examples/{name}"))),
+            );
         }
         response.content.insert(MEDIA.to_owned(), RefOr::T(content));
     }
@@ -60,7 +88,9 @@ pub(super) fn describe(described: &mut Described, route: &Route) {
 /// What a status means, whatever the operation.
 fn meaning(status: u16) -> &'static str {
     match status {
-        400 => "The request can't be understood, or it asks for what is not allowed; `detail` says what to change",
+        400 => {
+            "The request can't be understood, or it asks for what is not allowed; `detail` says what to change"
+        }
         401 => "A valid token is needed",
         403 => {
             "The token does not have the right, or not for these keys; or a page of another origin sent the request, and no token is set"
@@ -70,18 +100,28 @@ fn meaning(status: u16) -> &'static str {
         409 => {
             "The patch does not fit the value; the tokens can't be changed so; too many backups are under way; or the cluster's nodes can't be changed so"
         }
-        412 => "A condition did not hold: nothing is changed. `ETag` names the current revision where one key is written",
+        412 => {
+            "A condition did not hold: nothing is changed. `ETag` names the current revision where one key is written"
+        }
         413 => "Over a limit, which is named",
         415 => "The body has a media type or a coding that is not taken",
         416 => "The range lies behind the end of the value, whose length `Content-Range` tells",
         421 => "The request is for another host",
         422 => "The idempotency key was used for another request",
-        429 => "The token allows fewer requests a second: nothing was done. `Retry-After` says when to come back",
+        429 => {
+            "The token allows fewer requests a second: nothing was done. `Retry-After` says when to come back"
+        }
         431 => "The head is too large",
-        500 => "Stored data could not be read, or the server failed; a write says in `outcome` what became of it",
+        500 => {
+            "Stored data could not be read, or the server failed; a write says in `outcome` what became of it"
+        }
         501 => "This store can't do that",
-        503 => "Overloaded, or the store can't serve now: nothing was done. `Retry-After` says when to come back",
-        504 => "The outcome of the write is unknown: read before repeating it, or repeat it under its idempotency key",
+        503 => {
+            "Overloaded, or the store can't serve now: nothing was done. `Retry-After` says when to come back"
+        }
+        504 => {
+            "The outcome of the write is unknown: read before repeating it, or repeat it under its idempotency key"
+        }
         507 => "Too little disk space: nothing was done",
         _ => "A problem",
     }
@@ -124,7 +164,12 @@ fn document(kind: Kind, is_write: bool) -> Value {
         (Kind::OutcomeUnknown, Reason::WriteStalled),
         (Kind::NoSpace, Reason::DiskFull),
     ];
-    members.extend(reasons.iter().filter(|(of, _)| *of == kind).map(|(_, reason)| ("reason".to_owned(), reason.word().into())));
+    members.extend(
+        reasons
+            .iter()
+            .filter(|(of, _)| *of == kind)
+            .map(|(_, reason)| ("reason".to_owned(), reason.word().into())),
+    );
     if is_write && status.is_server_error() {
         let outcome = if status == StatusCode::GATEWAY_TIMEOUT { "unknown" } else { "not_applied" };
         members.insert("outcome".to_owned(), outcome.into());

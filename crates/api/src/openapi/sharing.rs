@@ -19,7 +19,8 @@ impl Shared {
     pub(super) fn take(&mut self, described: &mut Described) {
         for (status, response) in &mut described.responses.responses {
             let RefOr::T(known) = &*response else { continue };
-            let is_problem = status.starts_with(['4', '5']) && known.content.keys().all(|media| media == MEDIA);
+            let is_problem =
+                status.starts_with(['4', '5']) && known.content.keys().all(|media| media == MEDIA);
             if let Some(name) = is_problem.then(|| self.name(status, known)).flatten() {
                 *response = RefOr::Ref(Ref::from_response_name(name));
             }
@@ -37,7 +38,11 @@ impl Shared {
         if let Some(name) = self.names.get(&says) {
             return Some(name.clone());
         }
-        let with_status = self.responses.keys().filter(|name| name.starts_with(&format!("problem-{status}"))).count();
+        let with_status = self
+            .responses
+            .keys()
+            .filter(|name| name.starts_with(&format!("problem-{status}")))
+            .count();
         let name = format!("problem-{status}-{}", with_status + 1);
         self.responses.insert(name.clone(), RefOr::T(response.clone()));
         self.names.insert(says, name.clone());

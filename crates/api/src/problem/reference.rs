@@ -33,8 +33,12 @@ fn type_row(kind: Kind) -> String {
 }
 
 fn reason_row(reason: Reason) -> String {
-    let paragraphs = reason.documentation().split_once("\n\n").expect("a reason documents its cause and the advice in two paragraphs");
-    let [meaning, advice] = <[&str; 2]>::from(paragraphs).map(|text| text.split_whitespace().collect::<Vec<_>>().join(" "));
+    let paragraphs = reason
+        .documentation()
+        .split_once("\n\n")
+        .expect("a reason documents its cause and the advice in two paragraphs");
+    let [meaning, advice] = <[&str; 2]>::from(paragraphs)
+        .map(|text| text.split_whitespace().collect::<Vec<_>>().join(" "));
     let (status, _) = from_refusal(reason.into()).document("-", true);
     // The code that reports a reason decides whether the outcome is unknown, so only the doc comment records that 504 is possible.
     let other_status = if meaning.contains("504") { ", 504" } else { "" };
@@ -47,5 +51,8 @@ fn errors_page_is_up_to_date() {
     if std::env::var_os("UPDATE_REFERENCE").is_some() {
         fs::write(&path, page()).unwrap();
     }
-    assert!(fs::read_to_string(&path).unwrap() == page(), "docs/reference/errors.md is out of date. Run `make reference`.");
+    assert!(
+        fs::read_to_string(&path).unwrap() == page(),
+        "docs/reference/errors.md is out of date. Run `make reference`."
+    );
 }

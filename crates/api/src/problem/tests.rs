@@ -19,17 +19,33 @@ fn answer_metric_log_and_documentation_name_each_reason_by_one_word() {
     for &reason in Reason::ALL {
         let word = reason.word();
         let (mut reader, writer) = std::io::pipe().unwrap();
-        let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(Mutex::new(writer)).finish();
-        let [problem, _] = tracing::subscriber::with_default(subscriber, || [reason; 2].map(Problem::from));
+        let subscriber =
+            tracing_subscriber::fmt().with_ansi(false).with_writer(Mutex::new(writer)).finish();
+        let [problem, _] =
+            tracing::subscriber::with_default(subscriber, || [reason; 2].map(Problem::from));
         let (status, answer) = problem.document("-", true);
-        assert!(answer.contains(&format!(r#""reason":"{word}","outcome":"not_applied""#)) || status == 429, "{answer}");
+        assert!(
+            answer.contains(&format!(r#""reason":"{word}","outcome":"not_applied""#))
+                || status == 429,
+            "{answer}"
+        );
         assert!(answer.contains(&format!(r#""reason":"{word}""#)), "{answer}");
-        assert!(reference::page().contains(&format!("| `{word}` | {}", status.as_str())), "no row for {word} with status {status}");
+        assert!(
+            reference::page().contains(&format!("| `{word}` | {}", status.as_str())),
+            "no row for {word} with status {status}"
+        );
         let metrics = recorder.handle().render();
-        assert!(metrics.contains(&format!("kvstore_refusals_total{{reason=\"{word}\"}} 2\n")), "{word} in {metrics}");
+        assert!(
+            metrics.contains(&format!("kvstore_refusals_total{{reason=\"{word}\"}} 2\n")),
+            "{word} in {metrics}"
+        );
         let mut log = String::new();
         reader.read_to_string(&mut log).unwrap();
-        assert_eq!(log.matches(&format!("requests are refused reason=\"{word}\"")).count(), 1, "one line for both: {log}");
+        assert_eq!(
+            log.matches(&format!("requests are refused reason=\"{word}\"")).count(),
+            1,
+            "one line for both: {log}"
+        );
     }
     assert!(recorder.handle().render().contains("kvstore_shed_total 2\n"));
 }

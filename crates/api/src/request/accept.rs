@@ -24,8 +24,12 @@ pub(crate) fn form(headers: &HeaderMap, stored: Option<&MediaType>) -> Form {
         return Form::Json;
     }
     let stored = stored.map(|stored| essence_of(stored.as_str()));
-    let shown = stored.as_ref().and_then(|stored| stored.split_once('/')).filter(|(kind, _)| matches!(*kind, "image" | "audio" | "video"));
-    let is_raw = prefers(headers, "application", "octet-stream") || shown.is_some_and(|(kind, subtype)| prefers(headers, kind, subtype));
+    let shown = stored
+        .as_ref()
+        .and_then(|stored| stored.split_once('/'))
+        .filter(|(kind, _)| matches!(*kind, "image" | "audio" | "video"));
+    let is_raw = prefers(headers, "application", "octet-stream")
+        || shown.is_some_and(|(kind, subtype)| prefers(headers, kind, subtype));
     if is_raw { Form::Raw } else { Form::Json }
 }
 
@@ -37,8 +41,15 @@ pub(crate) fn prefers(headers: &HeaderMap, kind: &str, subtype: &str) -> bool {
 
 /// The weight of the range that fits best, in thousandths.
 fn weight(headers: &HeaderMap, kind: &str, subtype: &str) -> Fit {
-    let ranges = headers.get_all(header::ACCEPT).into_iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
-    ranges.filter_map(|range| fit(range, kind, subtype)).max_by_key(|(fit, _)| *fit).unwrap_or((0, 0))
+    let ranges = headers
+        .get_all(header::ACCEPT)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','));
+    ranges
+        .filter_map(|range| fit(range, kind, subtype))
+        .max_by_key(|(fit, _)| *fit)
+        .unwrap_or((0, 0))
 }
 
 fn fit(range: &str, kind: &str, subtype: &str) -> Option<Fit> {
@@ -91,7 +102,11 @@ mod tests {
             ("text/html", "text/html", Form::Json),
         ] {
             let headers = HeaderMap::from_iter([(header::ACCEPT, accept.parse().unwrap())]);
-            assert_eq!(form(&headers, MediaType::new(stored).ok().as_ref()), wanted, "Accept: {accept} for {stored}");
+            assert_eq!(
+                form(&headers, MediaType::new(stored).ok().as_ref()),
+                wanted,
+                "Accept: {accept} for {stored}"
+            );
         }
     }
 }

@@ -50,7 +50,12 @@ impl Received<'_> {
     ///
     /// # Errors
     /// 503 without room. Nothing was written yet.
-    pub(crate) async fn parsed(self, api: &Api<'_>, items: usize, weight: usize) -> Result<Reservation, Problem> {
+    pub(crate) async fn parsed(
+        self,
+        api: &Api<'_>,
+        items: usize,
+        weight: usize,
+    ) -> Result<Reservation, Problem> {
         let Self { bytes, mut upload } = self;
         drop(bytes);
         let holds = copies(weight) + (items * ITEM_OVERHEAD_BYTES) as u64;
@@ -71,7 +76,12 @@ const fn copies(bytes: usize) -> u64 {
 ///
 /// # Errors
 /// 413 over the limit, 503 without room, 408 where it is too slow, 400 where it breaks off.
-pub(crate) async fn receive<'a>(api: &'a Api<'_>, headers: &HeaderMap, mut body: Body, limit: Limit) -> Result<Received<'a>, Problem> {
+pub(crate) async fn receive<'a>(
+    api: &'a Api<'_>,
+    headers: &HeaderMap,
+    mut body: Body,
+    limit: Limit,
+) -> Result<Received<'a>, Problem> {
     let declared = declared_length(headers);
     if declared > limit.bytes as u64 {
         return Err(too_large(limit, Some(declared)));
@@ -93,7 +103,11 @@ pub(crate) async fn receive<'a>(api: &'a Api<'_>, headers: &HeaderMap, mut body:
         }
         received.upload.hold(copies(length)).await.map_err(|error| Problem::from(error).close())?;
         // A small body is there at once, mostly; a large one gets no more memory than twice what has come.
-        let wanted = if received.bytes.is_empty() { declared.clamp(data.len(), data.len().max(FIRST_BYTES)) } else { data.len() };
+        let wanted = if received.bytes.is_empty() {
+            declared.clamp(data.len(), data.len().max(FIRST_BYTES))
+        } else {
+            data.len()
+        };
         received.bytes.try_reserve(wanted).map_err(|_| no_room())?;
         received.bytes.extend_from_slice(&data);
         pace.note(data.len());
@@ -103,7 +117,10 @@ pub(crate) async fn receive<'a>(api: &'a Api<'_>, headers: &HeaderMap, mut body:
 
 /// The length that the head declares; 0 where it declares none.
 fn declared_length(headers: &HeaderMap) -> u64 {
-    headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok()).unwrap_or(0)
+    headers
+        .get(header::CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok()?.parse().ok())
+        .unwrap_or(0)
 }
 
 /// The least rate of an upload: in each period a part of some size must come, or the rest. A body that trickles holds memory too.
@@ -134,14 +151,22 @@ impl Pace {
         let detail = if self.deadline <= self.due {
             "The body took too long to arrive.".to_owned()
         } else {
-            format!("The body arrives too slowly: send at least {BODY_PROGRESS_BYTES} bytes in {} s.", self.period.as_secs_f32())
+            format!(
+                "The body arrives too slowly: send at least {BODY_PROGRESS_BYTES} bytes in {} s.",
+                self.period.as_secs_f32()
+            )
         };
         Problem::new(Kind::BodyTimeout, detail).close()
     }
 }
 
 /// The next piece of a body. A piece that is there already costs no timer.
-async fn next_data(api: &Api<'_>, body: &mut Body, upload: &Upload<'_>, pace: &Pace) -> Result<Option<Bytes>, Problem> {
+async fn next_data(
+    api: &Api<'_>,
+    body: &mut Body,
+    upload: &Upload<'_>,
+    pace: &Pace,
+) -> Result<Option<Bytes>, Problem> {
     loop {
         let mut frame = pin!(body.frame());
         let at_once = poll_fn(|cx| Poll::Ready(frame.as_mut().poll(cx))).await;
@@ -163,7 +188,13 @@ async fn next_data(api: &Api<'_>, body: &mut Body, upload: &Upload<'_>, pace: &P
                 // Trailers say nothing that this server takes.
                 Err(_) => continue,
             },
-            Some(Err(_)) => return Err(Problem::new(Kind::BadRequest, "The body broke off or is not framed as HTTP asks.").close()),
+            Some(Err(_)) => {
+                return Err(Problem::new(
+                    Kind::BadRequest,
+                    "The body broke off or is not framed as HTTP asks.",
+                )
+                .close());
+            }
         }
     }
 }
@@ -183,7 +214,9 @@ fn no_room() -> Problem {
 
 fn over_budget(api: &Api<'_>) -> Problem {
     let limit = api.service.budget().limit() / BODY_COPIES;
-    let detail = format!("The body is larger than the memory for requests in flight allows: {limit} bytes (an eighth of memory_mb).");
+    let detail = format!(
+        "The body is larger than the memory for requests in flight allows: {limit} bytes (an eighth of memory_mb)."
+    );
     Problem::new(Kind::TooLarge, detail).close()
 }
 
@@ -194,7 +227,10 @@ impl HttpBody for NoLength {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 
-    fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         Poll::Ready(None)
     }
 }

@@ -26,21 +26,40 @@ pub(crate) enum Precondition {
 
 /// Evaluates the conditions of a GET or HEAD in the order of RFC 9110, 13.2.2. One that can't be read names no state, and a date that is
 /// none is ignored.
-pub(crate) fn of_read(headers: &HeaderMap, etag: impl Fn() -> HeaderValue, modified: Option<Timestamp>) -> Precondition {
-    let is_named = |name: HeaderName, form: fn(&str) -> &str| headers.contains_key(&name).then(|| names(headers, &name, &etag(), form));
-    let is_as_old = |name: HeaderName| Some(modified?.whole_seconds() <= date(headers, &name)?.whole_seconds());
-    if !is_named(header::IF_MATCH, without_form).or_else(|| is_as_old(header::IF_UNMODIFIED_SINCE)).unwrap_or(true) {
+pub(crate) fn of_read(
+    headers: &HeaderMap,
+    etag: impl Fn() -> HeaderValue,
+    modified: Option<Timestamp>,
+) -> Precondition {
+    let is_named = |name: HeaderName, form: fn(&str) -> &str| {
+        headers.contains_key(&name).then(|| names(headers, &name, &etag(), form))
+    };
+    let is_as_old =
+        |name: HeaderName| Some(modified?.whole_seconds() <= date(headers, &name)?.whole_seconds());
+    if !is_named(header::IF_MATCH, without_form)
+        .or_else(|| is_as_old(header::IF_UNMODIFIED_SINCE))
+        .unwrap_or(true)
+    {
         return Precondition::Failed;
     }
-    let is_known = is_named(header::IF_NONE_MATCH, |tag| tag).or_else(|| is_as_old(header::IF_MODIFIED_SINCE));
+    let is_known =
+        is_named(header::IF_NONE_MATCH, |tag| tag).or_else(|| is_as_old(header::IF_MODIFIED_SINCE));
     if is_known.unwrap_or(false) { Precondition::NotModified } else { Precondition::Holds }
 }
 
 /// Whether a list of ETags has the current one.
-fn names(headers: &HeaderMap, name: &HeaderName, etag: &HeaderValue, form: fn(&str) -> &str) -> bool {
+fn names(
+    headers: &HeaderMap,
+    name: &HeaderName,
+    etag: &HeaderValue,
+    form: fn(&str) -> &str,
+) -> bool {
     let current = form(opaque(etag.to_str().unwrap_or_default()));
     let lists = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    lists.flat_map(|list| list.split(',')).map(str::trim).any(|tag| tag == "*" || form(opaque(tag)) == current)
+    lists
+        .flat_map(|list| list.split(','))
+        .map(str::trim)
+        .any(|tag| tag == "*" || form(opaque(tag)) == current)
 }
 
 /// The date of a header, unless there is none, or more than one.
@@ -56,12 +75,17 @@ fn date(headers: &HeaderMap, name: &HeaderName) -> Option<Timestamp> {
 /// Both conditions at once, one that this server can't hold, or an `If-` header that it does not know: a condition is never ignored.
 pub(crate) fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
     refuse_unknown(headers, |name| {
-        matches!(name, "if-match" | "if-none-match" | "if-modified-since" | "if-unmodified-since" | "if-range")
+        matches!(
+            name,
+            "if-match" | "if-none-match" | "if-modified-since" | "if-unmodified-since" | "if-range"
+        )
     })?;
     match (single(headers, &header::IF_MATCH)?, single(headers, &header::IF_NONE_MATCH)?) {
         // Beside an ETag a date has no say (RFC 9110, 13.1.4), and an absent key was not modified.
         (None, None) => unmodified_since(headers),
-        (Some(_), Some(_)) => Err(bad("If-Match and If-None-Match can't be sent together; a write takes one condition.")),
+        (Some(_), Some(_)) => Err(bad(
+            "If-Match and If-None-Match can't be sent together; a write takes one condition.",
+        )),
         (Some(tag), None) => if_match(tag).map(Some).map_err(bad),
         (None, Some(tag)) => if_none_match(tag).map(Some).map_err(bad),
     }
@@ -86,7 +110,10 @@ pub(crate) fn none_on_batch(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 fn refuse_unknown(headers: &HeaderMap, known: impl Fn(&str) -> bool) -> Result<(), Problem> {
-    let unknown = headers.keys().map(http::HeaderName::as_str).find(|name| name.starts_with("if-") && !known(name));
+    let unknown = headers
+        .keys()
+        .map(http::HeaderName::as_str)
+        .find(|name| name.starts_with("if-") && !known(name));
     match unknown {
         None => Ok(()),
         Some(name) => Err(Problem::new(
@@ -105,7 +132,14 @@ fn single<'a>(headers: &'a HeaderMap, name: &http::HeaderName) -> Result<Option<
     if values.next().is_some() {
         return Err(bad("A condition is sent twice; a write takes one."));
     }
-    first.map(|value| value.to_str().map(str::trim).map_err(|_| bad("A condition holds characters that no ETag has."))).transpose()
+    first
+        .map(|value| {
+            value
+                .to_str()
+                .map(str::trim)
+                .map_err(|_| bad("A condition holds characters that no ETag has."))
+        })
+        .transpose()
 }
 
 /// `If-Match`, as a header or in a batch's item: `*`, or an ETag of this server in either form, with or without its quotes.
@@ -113,7 +147,9 @@ pub(crate) fn if_match(text: &str) -> Result<Condition, &'static str> {
     if text == "*" {
         return Ok(Condition::Present);
     }
-    revision(opaque(text)).map(Condition::Revision).ok_or("If-Match takes * or one ETag as this server gives it, like \"42\".")
+    revision(opaque(text))
+        .map(Condition::Revision)
+        .ok_or("If-Match takes * or one ETag as this server gives it, like \"42\".")
 }
 
 /// `If-None-Match` of a write: only `*`.
@@ -124,13 +160,21 @@ pub(crate) fn if_none_match(text: &str) -> Result<Condition, &'static str> {
 fn revision(tag: &str) -> Option<Revision> {
     let digits = without_form(tag);
     // `parse` alone would take a sign, and another spelling of the same number.
-    let plain = digits.bytes().all(|byte| byte.is_ascii_digit()) && !(digits.len() > 1 && digits.starts_with('0'));
+    let plain = digits.bytes().all(|byte| byte.is_ascii_digit())
+        && !(digits.len() > 1 && digits.starts_with('0'));
     plain.then(|| digits.parse().ok().map(Revision)).flatten()
 }
 
 /// What is between the quotes of an ETag, without what a proxy added. A text without quotes is taken as it is.
 fn opaque(tag: &str) -> &str {
-    let Some(tag) = tag.strip_prefix("W/").unwrap_or(tag).strip_prefix('"').and_then(|tag| tag.strip_suffix('"')) else { return tag };
+    let Some(tag) = tag
+        .strip_prefix("W/")
+        .unwrap_or(tag)
+        .strip_prefix('"')
+        .and_then(|tag| tag.strip_suffix('"'))
+    else {
+        return tag;
+    };
     let coded = CODINGS.iter().find_map(|coding| tag.strip_suffix(*coding)?.strip_suffix('-'));
     coded.map_or(tag, |tag| tag.strip_suffix('-').unwrap_or(tag))
 }
@@ -155,7 +199,11 @@ mod tests {
         assert_eq!(if_match("42"), Ok(Condition::Revision(Revision(42))));
         assert_eq!(if_match("*"), Ok(Condition::Present));
         for changed in ["W/\"42\"", "\"42-gzip\"", "W/\"42-raw-br\"", "\"42-raw--gzip\""] {
-            assert_eq!(if_match(changed), Ok(Condition::Revision(Revision(42))), "{changed}, as a proxy makes it of ours");
+            assert_eq!(
+                if_match(changed),
+                Ok(Condition::Revision(Revision(42))),
+                "{changed}, as a proxy makes it of ours"
+            );
         }
         for damaged in [
             "",

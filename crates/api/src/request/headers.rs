@@ -37,12 +37,21 @@ pub(crate) fn essence_of(media_type: &str) -> String {
 /// # Errors
 /// A content coding, a part of a representation, or a type that is sent twice or can't be kept.
 pub(crate) fn media(headers: &HeaderMap) -> Result<Media, Problem> {
-    if headers.get(header::CONTENT_ENCODING).is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity")) {
-        let problem = Problem::new(Kind::MediaType, "Content-Encoding is not supported; send the body as it is.");
+    if headers
+        .get(header::CONTENT_ENCODING)
+        .is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"))
+    {
+        let problem = Problem::new(
+            Kind::MediaType,
+            "Content-Encoding is not supported; send the body as it is.",
+        );
         return Err(problem.header(header::ACCEPT_ENCODING, HeaderValue::from_static("identity")));
     }
     if headers.contains_key(header::CONTENT_RANGE) {
-        return Err(Problem::new(Kind::BadRequest, "Content-Range is not supported; send the whole value."));
+        return Err(Problem::new(
+            Kind::BadRequest,
+            "Content-Range is not supported; send the whole value.",
+        ));
     }
     let mut types = headers.get_all(header::CONTENT_TYPE).into_iter();
     let Some(first) = types.next() else { return Ok(Media::Bytes) };
@@ -54,7 +63,10 @@ pub(crate) fn media(headers: &HeaderMap) -> Result<Media, Problem> {
         "" | "application/octet-stream" => Media::Bytes,
         "application/x-www-form-urlencoded" => Media::Form,
         MediaType::JSON => Media::Json,
-        _ => Media::Other(MediaType::new(text).map_err(|error| Problem::new(Kind::MediaType, sentence(&error.to_string())))?),
+        _ => Media::Other(
+            MediaType::new(text)
+                .map_err(|error| Problem::new(Kind::MediaType, sentence(&error.to_string())))?,
+        ),
     })
 }
 
@@ -67,7 +79,10 @@ pub(crate) fn expect_json(headers: &HeaderMap) -> Result<(), Problem> {
         Media::Json | Media::Form => Ok(()),
         Media::Bytes if !headers.contains_key(header::CONTENT_TYPE) => Ok(()),
         other if other.is("+json") => Ok(()),
-        _ => Err(Problem::new(Kind::MediaType, "This operation takes JSON; send Content-Type: application/json.")),
+        _ => Err(Problem::new(
+            Kind::MediaType,
+            "This operation takes JSON; send Content-Type: application/json.",
+        )),
     }
 }
 
@@ -109,7 +124,10 @@ mod tests {
             ("return=representation, return=minimal", false),
             ("minimal", false),
         ] {
-            let headers = HeaderMap::from_iter([(HeaderName::from_static("prefer"), prefer.parse().unwrap())]);
+            let headers = HeaderMap::from_iter([(
+                HeaderName::from_static("prefer"),
+                prefer.parse().unwrap(),
+            )]);
             assert_eq!(prefers_minimal(&headers), minimal, "Prefer: {prefer}");
         }
     }

@@ -14,7 +14,8 @@ use crate::{
 pub(crate) const KV_KEY: HeaderName = HeaderName::from_static("kv-key");
 
 /// All but the unreserved characters of RFC 3986.
-pub(crate) const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+pub(crate) const ENCODED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The key that a request is about, and its query parameters (of which `key` is known only where the path names none).
 ///
@@ -55,7 +56,8 @@ pub(crate) fn kv_key(key: &Key) -> Option<HeaderValue> {
 pub(crate) fn location(key: &Key) -> Option<HeaderValue> {
     let encoded = utf8_percent_encode(key.as_str(), ENCODED).to_string();
     let fragile = key.as_str().split('/').any(|segment| matches!(segment, "" | "." | ".."));
-    let path = if fragile { format!("{BASE}/kv/?key={encoded}") } else { format!("{BASE}/kv/{encoded}/") };
+    let path =
+        if fragile { format!("{BASE}/kv/?key={encoded}") } else { format!("{BASE}/kv/{encoded}/") };
     HeaderValue::from_str(&path).ok()
 }
 

@@ -10,7 +10,8 @@ pub(crate) struct Query<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
 
 /// Whether the query names a key, so that `/kv/` is about that one.
 pub(crate) fn names_key(query: Option<&str>) -> bool {
-    query.is_some_and(|query| query.split('&').any(|pair| pair == "key" || pair.starts_with("key=")))
+    query
+        .is_some_and(|query| query.split('&').any(|pair| pair == "key" || pair.starts_with("key=")))
 }
 
 impl<'a> Query<'a> {
@@ -26,7 +27,9 @@ impl<'a> Query<'a> {
             if !known.contains(&&*name) {
                 let shown = shortened(&name);
                 let takes = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-                return Err(bad(format!("The parameter {shown:?} is not known here; this operation takes: {takes}.")));
+                return Err(bad(format!(
+                    "The parameter {shown:?} is not known here; this operation takes: {takes}."
+                )));
             }
             if parameters.iter().any(|(earlier, _): &(Cow<'_, str>, _)| *earlier == name) {
                 return Err(bad(format!("The parameter {name:?} occurs twice.")));
@@ -54,7 +57,9 @@ impl<'a> Query<'a> {
         match self.get(name) {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
-            Some(other) => Err(bad(format!("`{name}` must be `true` or `false`; got {:?}.", shortened(other)))),
+            Some(other) => {
+                Err(bad(format!("`{name}` must be `true` or `false`; got {:?}.", shortened(other))))
+            }
         }
     }
 }
@@ -71,7 +76,8 @@ pub(crate) fn bad(detail: String) -> Problem {
 
 /// One percent-decoding. A plus is a space, as every form encoder writes it; a plus sign itself is `%2B`.
 fn decode(text: &str) -> Result<Cow<'_, str>, Problem> {
-    let spaced = if text.contains('+') { Cow::Owned(text.replace('+', " ")) } else { Cow::Borrowed(text) };
+    let spaced =
+        if text.contains('+') { Cow::Owned(text.replace('+', " ")) } else { Cow::Borrowed(text) };
     let decoded = match spaced {
         Cow::Borrowed(text) => percent_decode(text),
         Cow::Owned(text) => percent_decode(&text).map(|bytes| Cow::Owned(bytes.into_owned())),

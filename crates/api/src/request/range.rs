@@ -15,10 +15,16 @@ pub(crate) enum Part {
 
 /// The part that the headers ask for. Several ranges at once, other units and what is no range get the whole value, as the RFC allows; so does
 /// a client that has another state, by its `If-Range`.
-pub(crate) fn of(headers: &HeaderMap, length: usize, etag: &HeaderValue, modified: Option<&HeaderValue>) -> Part {
+pub(crate) fn of(
+    headers: &HeaderMap,
+    length: usize,
+    etag: &HeaderValue,
+    modified: Option<&HeaderValue>,
+) -> Part {
     let mut ranges = headers.get_all(header::RANGE).into_iter();
     let (Some(range), None) = (ranges.next(), ranges.next()) else { return Part::Whole };
-    let is_same = headers.get(header::IF_RANGE).is_none_or(|state| state == etag || Some(state) == modified);
+    let is_same =
+        headers.get(header::IF_RANGE).is_none_or(|state| state == etag || Some(state) == modified);
     if !is_same {
         return Part::Whole;
     }
@@ -75,10 +81,18 @@ mod tests {
             ("1-2", Part::Whole),
         ] {
             let headers = HeaderMap::from_iter([(header::RANGE, range.parse().unwrap())]);
-            assert_eq!(of(&headers, 10, &HeaderValue::from_static("\"1-raw\""), None), part, "{range}");
+            assert_eq!(
+                of(&headers, 10, &HeaderValue::from_static("\"1-raw\""), None),
+                part,
+                "{range}"
+            );
         }
         let nothing = HeaderMap::from_iter([(header::RANGE, HeaderValue::from_static("bytes=0-"))]);
-        assert_eq!(of(&nothing, 0, &HeaderValue::from_static("\"1-raw\""), None), Part::Nothing, "of an empty value");
+        assert_eq!(
+            of(&nothing, 0, &HeaderValue::from_static("\"1-raw\""), None),
+            Part::Nothing,
+            "of an empty value"
+        );
     }
 
     #[test]
@@ -92,7 +106,8 @@ mod tests {
             ("\"1-raw-gzip\"", false),
             ("Sun, 22 Nov 2026 21:00:01 GMT", false),
         ] {
-            let mut headers = HeaderMap::from_iter([(header::RANGE, HeaderValue::from_static("bytes=0-1"))]);
+            let mut headers =
+                HeaderMap::from_iter([(header::RANGE, HeaderValue::from_static("bytes=0-1"))]);
             headers.insert(header::IF_RANGE, state.parse().unwrap());
             let part = of(&headers, 10, &HeaderValue::from_static("\"1-raw\""), Some(&date));
             assert_eq!(part, if is_same { Part::Bytes(0..2) } else { Part::Whole }, "{state}");

@@ -34,7 +34,8 @@ pub(crate) struct Rate {
 
 impl Rate {
     fn time_of(self, bytes: usize) -> Duration {
-        let nanos = (bytes as u128 * 1_000_000_000).checked_div(self.bytes_per_second.into()).unwrap_or(0);
+        let nanos =
+            (bytes as u128 * 1_000_000_000).checked_div(self.bytes_per_second.into()).unwrap_or(0);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 }
@@ -44,7 +45,13 @@ type Piece = io::Result<Bytes>;
 /// The archive as a body.
 pub(crate) fn body(backup: BackupAnswer, rate: Rate) -> Body {
     let (out, pieces) = channel(BACKUP_PIECES_MAX);
-    let sending = Sending { pieces, due: Instant::now(), rate, transfer: backup.transfer(), _memory: backup.pieces() };
+    let sending = Sending {
+        pieces,
+        due: Instant::now(),
+        rate,
+        transfer: backup.transfer(),
+        _memory: backup.pieces(),
+    };
     tokio::task::spawn_blocking(move || send(backup, &out));
     Body::from_stream(stream::unfold(sending, Sending::next))
 }
@@ -78,12 +85,25 @@ impl Sending {
 
 fn send(backup: BackupAnswer, out: &Sender<Piece>) {
     let (revision, started) = (backup.manifest().revision().0, Instant::now());
-    tracing::info!(revision, bytes = backup.manifest().bytes(), files = backup.manifest().files.len(), "a backup is being sent");
+    tracing::info!(
+        revision,
+        bytes = backup.manifest().bytes(),
+        files = backup.manifest().files.len(),
+        "a backup is being sent"
+    );
     match write(&backup, out) {
-        Ok(()) => tracing::info!(revision, seconds = started.elapsed().as_secs(), "the backup was sent"),
-        Err(_) if out.is_closed() => tracing::warn!(revision, "the backup broke off: its client went away, or the server stops"),
+        Ok(()) => {
+            tracing::info!(revision, seconds = started.elapsed().as_secs(), "the backup was sent")
+        }
+        Err(_) if out.is_closed() => tracing::warn!(
+            revision,
+            "the backup broke off: its client went away, or the server stops"
+        ),
         Err(_) if backup.transfer().revoked().is_cancelled() => {
-            tracing::warn!(revision, "the backup broke off: its client stopped reading, and another one took its turn");
+            tracing::warn!(
+                revision,
+                "the backup broke off: its client stopped reading, and another one took its turn"
+            );
         }
         Err(error) => {
             tracing::error!(revision, %error, "the backup broke off");
@@ -96,14 +116,22 @@ fn send(backup: BackupAnswer, out: &Sender<Piece>) {
 fn write(backup: &BackupAnswer, out: &Sender<Piece>) -> io::Result<()> {
     let manifest = backup.manifest();
     let mut archive = Archive {
-        tar: tar::Builder::new(Pieces { out, transfer: backup.transfer(), piece: BytesMut::with_capacity(BACKUP_PIECE_BYTES) }),
+        tar: tar::Builder::new(Pieces {
+            out,
+            transfer: backup.transfer(),
+            piece: BytesMut::with_capacity(BACKUP_PIECE_BYTES),
+        }),
         sums: Sums::default(),
         seconds: u64::try_from(manifest.stamp().as_micros() / 1_000_000).unwrap_or(0),
     };
     let list = manifest.to_json();
     archive.append(MANIFEST, list.len() as u64, &*list)?;
     for file in &manifest.files {
-        archive.append(&file.path(), file.bytes, BufReader::with_capacity(BACKUP_PIECE_BYTES, backup.open(file)?))?;
+        archive.append(
+            &file.path(),
+            file.bytes,
+            BufReader::with_capacity(BACKUP_PIECE_BYTES, backup.open(file)?),
+        )?;
     }
     archive.finish()
 }
@@ -125,7 +153,10 @@ impl Archive<'_> {
         self.tar.append_data(&mut header, path, &mut contents)?;
         let missing = contents.inner.limit();
         if missing > 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, format!("{path} ended {missing} bytes early")));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                format!("{path} ended {missing} bytes early"),
+            ));
         }
         self.sums.add(path, contents.summing.finish());
         Ok(())

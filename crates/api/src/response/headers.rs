@@ -9,7 +9,8 @@ use super::Response;
 use crate::request::accept::Form;
 
 /// Which sites may embed an answer.
-pub(crate) const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+pub(crate) const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName =
+    HeaderName::from_static("cross-origin-resource-policy");
 
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const KV_APPLIED_REVISION: HeaderName = HeaderName::from_static("kv-applied-revision");
@@ -50,7 +51,9 @@ pub(crate) fn no_content() -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+        .headers_mut()
+        .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
@@ -63,7 +66,8 @@ pub(crate) fn etag(header: &Header, form: Form) -> HeaderValue {
         Form::Json => write!(text, "\"{}\"", header.revision),
         Form::Raw => write!(text, "\"{}-raw\"", header.revision),
     };
-    HeaderValue::from_maybe_shared(bytes::Bytes::from(text)).unwrap_or(HeaderValue::from_static("\"\""))
+    HeaderValue::from_maybe_shared(bytes::Bytes::from(text))
+        .unwrap_or(HeaderValue::from_static("\"\""))
 }
 
 /// The headers that tell an entry's state.

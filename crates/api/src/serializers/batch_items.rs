@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, fmt};
 
-use kvstore_types::{BatchError, Condition, IdempotencyKey, Item, Key, Mutation, Patch, WriteBatch, limits::BATCH_ITEMS_MAX};
+use kvstore_types::{
+    BatchError, Condition, IdempotencyKey, Item, Key, Mutation, Patch, WriteBatch,
+    limits::BATCH_ITEMS_MAX,
+};
 use serde::{Deserialize, Deserializer, de::Visitor};
 use serde_json::value::RawValue;
 
@@ -86,7 +89,10 @@ fn drafts_in<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Draft<'de
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str("an array of items")
         }
-        fn visit_seq<A: serde::de::SeqAccess<'de>>(self, mut sequence: A) -> Result<Self::Value, A::Error> {
+        fn visit_seq<A: serde::de::SeqAccess<'de>>(
+            self,
+            mut sequence: A,
+        ) -> Result<Self::Value, A::Error> {
             let mut items = Vec::new();
             while let Some(item) = sequence.next_element::<ItemIn<'_>>()? {
                 if items.len() == BATCH_ITEMS_MAX {
@@ -117,7 +123,11 @@ struct Draft<'a> {
 ///
 /// # Errors
 /// 400 with each fault.
-pub(crate) fn parse_batch(body: &[u8], idempotency_key: Option<IdempotencyKey>, value_bytes_max: usize) -> Result<WriteBatch, Problem> {
+pub(crate) fn parse_batch(
+    body: &[u8],
+    idempotency_key: Option<IdempotencyKey>,
+    value_bytes_max: usize,
+) -> Result<WriteBatch, Problem> {
     let text = json::text(body)?;
     let mut faults = Faults::default();
     let drafts = match serde_json::from_str::<BatchIn<'_>>(text) {
@@ -148,7 +158,10 @@ pub(crate) fn parse_batch(body: &[u8], idempotency_key: Option<IdempotencyKey>, 
             let position = |at: usize| positions.get(at).copied().unwrap_or(at);
             for (at, first) in duplicates {
                 let key = keys.get(at).map(ToString::to_string).unwrap_or_default();
-                let detail = format!("the key \"{key}\" occurs twice: here and at /items/{}", position(first));
+                let detail = format!(
+                    "the key \"{key}\" occurs twice: here and at /items/{}",
+                    position(first)
+                );
                 faults.push(format!("/items/{}/key", position(at)), detail);
             }
         }
@@ -161,7 +174,8 @@ pub(crate) fn parse_batch(body: &[u8], idempotency_key: Option<IdempotencyKey>, 
 fn draft_batch<'a>(text: &'a str, faults: &mut Faults) -> Vec<Draft<'a>> {
     let Some([items]) = json::members(text, "", &["items"], faults) else { return Vec::new() };
     let too_long = |items| BatchError::TooLong { items }.to_string();
-    let items = json::elements(items, "items", BATCH_ITEMS_MAX, too_long, faults).unwrap_or_default();
+    let items =
+        json::elements(items, "items", BATCH_ITEMS_MAX, too_long, faults).unwrap_or_default();
     let drafts = items.into_iter().enumerate().map(|(index, raw)| {
         let at = format!("/items/{index}");
         let members = json::members(raw.get(), &at, &MEMBERS, faults)?;
@@ -181,15 +195,36 @@ const MEMBERS: [&str; 12] = [
 
 /// Reads the members of an item one by one, noting each that has another type than it must.
 fn draft<'a>(at: &str, faults: &mut Faults, members: [Option<&'a RawValue>; 12]) -> Draft<'a> {
-    let [key, value, merge, increment, delete, check, encoding, content_type, ttl, initial_ttl, if_match, if_none_match] = members;
+    let [
+        key,
+        value,
+        merge,
+        increment,
+        delete,
+        check,
+        encoding,
+        content_type,
+        ttl,
+        initial_ttl,
+        if_match,
+        if_none_match,
+    ] = members;
     Draft {
-        key: key.and_then(|raw| json::member(raw, || json::pointer(at, "key"), "a string", faults)).map(|Text(text)| text),
+        key: key
+            .and_then(|raw| json::member(raw, || json::pointer(at, "key"), "a string", faults))
+            .map(|Text(text)| text),
         value: GivenValue::read(at, [value, encoding, content_type, ttl], faults),
         patch: GivenPatch::read(at, [merge, increment, None, initial_ttl], faults),
-        delete: delete.and_then(|raw| json::member(raw, || json::pointer(at, "delete"), "true", faults)),
-        check: check.and_then(|raw| json::member(raw, || json::pointer(at, "check"), "true", faults)),
-        if_match: if_match.and_then(|raw| json::member(raw, || json::pointer(at, "if_match"), "a revision or an ETag", faults)),
-        if_none_match: if_none_match.and_then(|raw| json::member(raw, || json::pointer(at, "if_none_match"), "\"*\"", faults)),
+        delete: delete
+            .and_then(|raw| json::member(raw, || json::pointer(at, "delete"), "true", faults)),
+        check: check
+            .and_then(|raw| json::member(raw, || json::pointer(at, "check"), "true", faults)),
+        if_match: if_match.and_then(|raw| {
+            json::member(raw, || json::pointer(at, "if_match"), "a revision or an ETag", faults)
+        }),
+        if_none_match: if_none_match.and_then(|raw| {
+            json::member(raw, || json::pointer(at, "if_none_match"), "\"*\"", faults)
+        }),
     }
 }
 
@@ -203,7 +238,12 @@ impl<'a> From<ItemIn<'a>> for Draft<'a> {
                 content_type: item.content_type,
                 ttl: item.ttl,
             },
-            patch: GivenPatch { merge: item.merge, increment: item.increment, ttl: None, initial_ttl: item.initial_ttl },
+            patch: GivenPatch {
+                merge: item.merge,
+                increment: item.increment,
+                ttl: None,
+                initial_ttl: item.initial_ttl,
+            },
             delete: item.delete,
             check: item.check,
             if_match: item.if_match,
@@ -213,7 +253,12 @@ impl<'a> From<ItemIn<'a>> for Draft<'a> {
 }
 
 /// An item, if it breaks no rule. A member that is missing here was noted already.
-fn item(draft: Draft<'_>, index: usize, value_bytes_max: usize, faults: &mut Faults) -> Option<Item> {
+fn item(
+    draft: Draft<'_>,
+    index: usize,
+    value_bytes_max: usize,
+    faults: &mut Faults,
+) -> Option<Item> {
     let Draft { key, value, patch, delete, check, if_match, if_none_match } = draft;
     let is_patch = patch.merge.is_some() || patch.increment.is_some();
     if key.is_none() && value.value.is_none() && !is_patch && delete.is_none() && check.is_none() {
@@ -222,16 +267,32 @@ fn item(draft: Draft<'_>, index: usize, value_bytes_max: usize, faults: &mut Fau
     }
     let before = faults.count();
     let at = || format!("/items/{index}");
-    let key = key.and_then(|text| Key::new(&text).map_err(|error| faults.push(json::pointer(&at(), "key"), error.to_string())).ok());
+    let key = key.and_then(|text| {
+        Key::new(&text)
+            .map_err(|error| faults.push(json::pointer(&at(), "key"), error.to_string()))
+            .ok()
+    });
     let condition = condition_of(if_match, if_none_match, at, faults);
     // Generated clients send what is not set as false.
     let flags = (delete.filter(|is_set| *is_set), check.filter(|is_set| *is_set));
-    let is_given = [value.encoding.is_some(), value.content_type.is_some(), value.ttl.is_some(), patch.initial_ttl.is_some()];
+    let is_given = [
+        value.encoding.is_some(),
+        value.content_type.is_some(),
+        value.ttl.is_some(),
+        patch.initial_ttl.is_some(),
+    ];
     let mut refuse = |allowed: &[&str]| {
-        for (member, _) in ["encoding", "content_type", "ttl", "initial_ttl"].iter().zip(is_given).filter(|(_, is_given)| *is_given) {
+        for (member, _) in ["encoding", "content_type", "ttl", "initial_ttl"]
+            .iter()
+            .zip(is_given)
+            .filter(|(_, is_given)| *is_given)
+        {
             if !allowed.contains(member) {
                 let owner = if *member == "initial_ttl" { "an increment" } else { "a value" };
-                faults.push(json::pointer(&at(), member), format!("it belongs to {owner}, and the item has none"));
+                faults.push(
+                    json::pointer(&at(), member),
+                    format!("it belongs to {owner}, and the item has none"),
+                );
             }
         }
     };
@@ -255,7 +316,10 @@ fn item(draft: Draft<'_>, index: usize, value_bytes_max: usize, faults: &mut Fau
         (false, false, (None, Some(_))) => {
             refuse(&[]);
             if condition.is_none() {
-                faults.push(json::pointer(&at(), "check"), "a check has a condition: if_match or if_none_match");
+                faults.push(
+                    json::pointer(&at(), "check"),
+                    "a check has a condition: if_match or if_none_match",
+                );
             }
             Some(Mutation::Check)
         }
@@ -276,8 +340,12 @@ fn condition_of(
 ) -> Option<Condition> {
     let (member, condition) = match (if_match, if_none_match) {
         (None, None) => return None,
-        (Some(_), Some(_)) => ("if_none_match", Err("if_match and if_none_match can't be used together")),
-        (Some(IfMatch::Revision(revision)), None) => ("if_match", Ok(Condition::Revision(kvstore_types::Revision(revision)))),
+        (Some(_), Some(_)) => {
+            ("if_none_match", Err("if_match and if_none_match can't be used together"))
+        }
+        (Some(IfMatch::Revision(revision)), None) => {
+            ("if_match", Ok(Condition::Revision(kvstore_types::Revision(revision))))
+        }
         (Some(IfMatch::Tag(tag)), None) => ("if_match", conditions::if_match(&tag)),
         (None, Some(tag)) => ("if_none_match", conditions::if_none_match(&tag)),
     };

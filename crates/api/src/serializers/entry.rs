@@ -103,7 +103,8 @@ fn write_piece(out: &mut Vec<u8>, value: &[u8], encoding: Encoding, from: usize)
             let piece = rest.get(..rest.len().min(PIECE_BYTES)).unwrap_or_default();
             let start = out.len();
             out.resize(start + piece.len().div_ceil(3) * 4, 0);
-            let written = STANDARD.encode_slice(piece, out.get_mut(start..).unwrap_or_default()).unwrap_or(0);
+            let written =
+                STANDARD.encode_slice(piece, out.get_mut(start..).unwrap_or_default()).unwrap_or(0);
             out.truncate(start + written);
             from + piece.len()
         }
@@ -116,7 +117,11 @@ fn write_piece(out: &mut Vec<u8>, value: &[u8], encoding: Encoding, from: usize)
 }
 
 /// What follows the value.
-fn write_tail(out: &mut Vec<u8>, Entry { header, media_type, .. }: &Entry, encoding: Option<Encoding>) {
+fn write_tail(
+    out: &mut Vec<u8>,
+    Entry { header, media_type, .. }: &Entry,
+    encoding: Option<Encoding>,
+) {
     match encoding {
         Some(Encoding::Text) => out.push(b'"'),
         Some(Encoding::Base64) => out.extend_from_slice(b"\",\"encoding\":\"base64\""),
@@ -172,7 +177,8 @@ fn write_members(out: &mut Vec<u8>, entry: &Entry) {
 }
 
 fn weight(entry: &Entry) -> usize {
-    let media_type = entry.media_type.as_ref().map_or(0, |media_type| media_type.as_str().len() + 24);
+    let media_type =
+        entry.media_type.as_ref().map_or(0, |media_type| media_type.as_str().len() + 24);
     entry.key.as_bytes().len() + entry.value.as_ref().map_or(0, Bytes::len) + media_type + 224
 }
 
@@ -226,7 +232,12 @@ pub(crate) fn entry_body(entry: Entry) -> Body {
 }
 
 /// The body that shows lines between two texts, separated by commas. What accounts for their memory is kept until they are sent.
-pub(crate) fn lines_body(before: Vec<u8>, lines: Vec<Line>, after: Vec<u8>, share: impl Send + Sync + 'static) -> Body {
+pub(crate) fn lines_body(
+    before: Vec<u8>,
+    lines: Vec<Line>,
+    after: Vec<u8>,
+    share: impl Send + Sync + 'static,
+) -> Body {
     let weight: usize = lines.iter().map(Line::weight).sum();
     if weight > CHUNK_BYTES {
         return Body::new(Lines::new(lines, before, after, Arc::new(share)));
@@ -256,7 +267,14 @@ struct Lines<S> {
 
 impl<S> Lines<S> {
     fn new(lines: Vec<Line>, before: Vec<u8>, after: Vec<u8>, share: S) -> Self {
-        Self { before, lines: lines.into_iter(), current: None, after: Some(after), is_first: true, share }
+        Self {
+            before,
+            lines: lines.into_iter(),
+            current: None,
+            after: Some(after),
+            is_first: true,
+            share,
+        }
     }
 
     /// Writes the next part of what is left; `false` at the end.
@@ -296,7 +314,10 @@ impl<S: Clone + Send + Unpin + 'static> HttpBody for Lines<S> {
     type Data = Bytes;
     type Error = Infallible;
 
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let mut out = std::mem::take(&mut self.before);
         out.reserve(CHUNK_BYTES + CHUNK_BYTES / 4);
         while out.len() < CHUNK_BYTES && self.step(&mut out) {}

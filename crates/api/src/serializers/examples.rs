@@ -11,7 +11,14 @@ pub(crate) fn entry(key: &str, value: &str, version: u64, revision: u64) -> Valu
     // 2026-11-22T21:00:00Z
     let created_at = Timestamp::from_micros(1_795_381_200_000_000);
     let updated_at = if version == 1 { created_at } else { created_at.plus_seconds(300) };
-    let header = Header { version, revision: Revision(revision), created_at, updated_at, expires_at: None, value_len: 0 };
+    let header = Header {
+        version,
+        revision: Revision(revision),
+        created_at,
+        updated_at,
+        expires_at: None,
+        value_len: 0,
+    };
     let mut out = Vec::new();
     if let Ok(key) = Key::new(key) {
         write_entry(&mut out, &Entry::new(key, header, value.to_owned().into()));
@@ -21,7 +28,11 @@ pub(crate) fn entry(key: &str, value: &str, version: u64, revision: u64) -> Valu
 
 /// An entry whose value is JSON.
 pub(crate) fn document(key: &str, value: impl Into<Value>, version: u64, revision: u64) -> Value {
-    with(with(entry(key, "", version, revision), "content_type", "application/json"), "value", value)
+    with(
+        with(entry(key, "", version, revision), "content_type", "application/json"),
+        "value",
+        value,
+    )
 }
 
 /// An entry of a page with `keys_only`.

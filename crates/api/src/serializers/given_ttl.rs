@@ -38,7 +38,11 @@ impl<'de> Deserialize<'de> for GivenTtl {
                 Ok(GivenTtl::Never)
             }
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<GivenTtl, E> {
-                if text == KEEP { Ok(GivenTtl::Keep) } else { Err(E::invalid_value(Unexpected::Str(text), &self)) }
+                if text == KEEP {
+                    Ok(GivenTtl::Keep)
+                } else {
+                    Err(E::invalid_value(Unexpected::Str(text), &self))
+                }
             }
         }
         deserializer.deserialize_any(SecondsOrKeep)
@@ -53,7 +57,11 @@ impl GivenTtl {
     }
 
     /// The expiry of a value. Without a time to live it has none.
-    pub(crate) fn of_value(given: Option<Self>, at: impl Fn() -> String, faults: &mut Faults) -> Expiry {
+    pub(crate) fn of_value(
+        given: Option<Self>,
+        at: impl Fn() -> String,
+        faults: &mut Faults,
+    ) -> Expiry {
         match given {
             None => Expiry::default(),
             Some(Self::Keep) => Expiry::Keep,
@@ -69,13 +77,20 @@ impl GivenTtl {
     }
 
     /// The expiry after a patch. Without a time to live it stays.
-    pub(crate) fn of_patch(given: Option<Self>, at: impl Fn() -> String, faults: &mut Faults) -> Expiry {
+    pub(crate) fn of_patch(
+        given: Option<Self>,
+        at: impl Fn() -> String,
+        faults: &mut Faults,
+    ) -> Expiry {
         match given {
             None => Expiry::Keep,
             Some(Self::Never) => Expiry::Set(None),
             Some(Self::Seconds(seconds)) => set(seconds, at, faults),
             Some(Self::Keep) => {
-                faults.push(json::pointer(&at(), "ttl"), "it must be a whole number of seconds, or null; without it the expiry stays");
+                faults.push(
+                    json::pointer(&at(), "ttl"),
+                    "it must be a whole number of seconds, or null; without it the expiry stays",
+                );
                 Expiry::Keep
             }
         }
@@ -83,5 +98,9 @@ impl GivenTtl {
 }
 
 fn set(seconds: u64, at: impl Fn() -> String, faults: &mut Faults) -> Expiry {
-    Expiry::Set(Ttl::from_seconds(seconds).map_err(|error| faults.push(json::pointer(&at(), "ttl"), error.to_string())).ok())
+    Expiry::Set(
+        Ttl::from_seconds(seconds)
+            .map_err(|error| faults.push(json::pointer(&at(), "ttl"), error.to_string()))
+            .ok(),
+    )
 }

@@ -19,7 +19,10 @@ pub(crate) struct Grant {
 
 impl From<&kvstore_service::Grant> for Grant {
     fn from(grant: &kvstore_service::Grant) -> Self {
-        Self { rights: grant.rights.iter().map(|right| right.name().to_owned()).collect(), prefixes: grant.prefixes.clone() }
+        Self {
+            rights: grant.rights.iter().map(|right| right.name().to_owned()).collect(),
+            prefixes: grant.prefixes.clone(),
+        }
     }
 }
 
@@ -29,13 +32,22 @@ impl Grant {
         let right = |name: &String| Right::ALL.into_iter().find(|right| right.name() == name);
         let rights: Vec<_> = self.rights.iter().filter_map(right).collect();
         if rights.is_empty() || rights.len() < self.rights.len() {
-            faults.push(format!("{pointer}/rights"), "it has one or more of read, write, admin and metrics");
+            faults.push(
+                format!("{pointer}/rights"),
+                "it has one or more of read, write, admin and metrics",
+            );
         }
         if self.prefixes.iter().any(|prefix| prefix.is_empty()) {
-            faults.push(format!("{pointer}/prefixes"), "an empty prefix is all keys: leave the member out for that");
+            faults.push(
+                format!("{pointer}/prefixes"),
+                "an empty prefix is all keys: leave the member out for that",
+            );
         }
         if !self.prefixes.is_empty() && rights.contains(&Right::Admin) {
-            faults.push(format!("{pointer}/prefixes"), "the right admin can give all rights over all keys: it goes with no prefix");
+            faults.push(
+                format!("{pointer}/prefixes"),
+                "the right admin can give all rights over all keys: it goes with no prefix",
+            );
         }
         kvstore_service::Grant { rights, prefixes: self.prefixes }
     }

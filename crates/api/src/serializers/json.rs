@@ -23,7 +23,10 @@ pub(crate) fn text(body: &[u8]) -> Result<&str, Problem> {
         let before = body.get(..error.valid_up_to()).unwrap_or_default();
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
         let column = before.iter().rev().take_while(|byte| **byte != b'\n').count() + 1;
-        Problem::new(Kind::BadJson, format!("The body is not UTF-8 at line {line} column {column}."))
+        Problem::new(
+            Kind::BadJson,
+            format!("The body is not UTF-8 at line {line} column {column}."),
+        )
     })
 }
 
@@ -38,7 +41,13 @@ pub(crate) fn check_syntax(text: &str) -> Result<(), Problem> {
 /// An error of serde_json as a problem.
 pub(crate) fn syntax(error: &serde_json::Error) -> Problem {
     let (line, column) = (error.line(), error.column());
-    Problem::new(Kind::BadJson, format!("The body is not valid JSON: {} at line {line} column {column}.", json_fault(error)))
+    Problem::new(
+        Kind::BadJson,
+        format!(
+            "The body is not valid JSON: {} at line {line} column {column}.",
+            json_fault(error)
+        ),
+    )
 }
 
 /// Whether the text itself is broken, rather than having another form than asked for.
@@ -47,7 +56,9 @@ pub(crate) fn is_syntax(error: &serde_json::Error) -> bool {
 }
 
 /// Takes a member that may be left out, but not be null.
-pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
 }
 
@@ -100,10 +111,15 @@ impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
             let raw = map.next_value::<&RawValue>()?;
             match self.known.iter().zip(&mut found).find(|(known, _)| **known == name) {
                 Some((_, slot @ None)) => *slot = Some(raw),
-                Some((_, Some(_))) => self.faults.push(pointer(self.at, &name), "the member occurs twice"),
+                Some((_, Some(_))) => {
+                    self.faults.push(pointer(self.at, &name), "the member occurs twice")
+                }
                 None => {
                     let takes = self.known.join(", ");
-                    self.faults.push(pointer(self.at, &name), format!("the member is not known here; known are: {takes}"));
+                    self.faults.push(
+                        pointer(self.at, &name),
+                        format!("the member is not known here; known are: {takes}"),
+                    );
                 }
             }
         }
@@ -125,7 +141,9 @@ pub(crate) fn elements<'a>(
     too_long: impl FnOnce(usize) -> String,
     faults: &mut Faults,
 ) -> Option<Vec<&'a RawValue>> {
-    let detail = match raw.map(|raw| serde_json::Deserializer::from_str(raw.get()).deserialize_seq(Elements { max })) {
+    let detail = match raw
+        .map(|raw| serde_json::Deserializer::from_str(raw.get()).deserialize_seq(Elements { max }))
+    {
         Some(Ok((elements, count))) if count <= max => return Some(elements),
         Some(Ok((_, count))) => too_long(count),
         Some(Err(_)) => "it must be an array".into(),
@@ -158,11 +176,17 @@ impl<'de> Visitor<'de> for Elements {
 }
 
 /// A member of a type; where it is of another, a fault that says what it must be.
-pub(crate) fn member<'a, T: Deserialize<'a>>(raw: &'a RawValue, at: impl FnOnce() -> String, must: &str, faults: &mut Faults) -> Option<T> {
+pub(crate) fn member<'a, T: Deserialize<'a>>(
+    raw: &'a RawValue,
+    at: impl FnOnce() -> String,
+    must: &str,
+    faults: &mut Faults,
+) -> Option<T> {
     match serde_json::from_str(raw.get()) {
         Ok(value) => Some(value),
         Err(error) => {
-            let detail = if is_syntax(&error) { json_fault(&error) } else { format!("it must be {must}") };
+            let detail =
+                if is_syntax(&error) { json_fault(&error) } else { format!("it must be {must}") };
             faults.push(at(), detail);
             None
         }

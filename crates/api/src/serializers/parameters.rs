@@ -100,13 +100,31 @@ pub(crate) struct DeletedRange {
     #[param(min_length = 1, required = false, nullable = false)]
     prefix: Option<String>,
     /// The first key, inclusive.
-    #[param(min_length = 1, max_length = 255, pattern = r"^[^\x00]+$", required = false, nullable = false)]
+    #[param(
+        min_length = 1,
+        max_length = 255,
+        pattern = r"^[^\x00]+$",
+        required = false,
+        nullable = false
+    )]
     start: Option<String>,
     /// The last key, inclusive.
-    #[param(min_length = 1, max_length = 255, pattern = r"^[^\x00]+$", required = false, nullable = false)]
+    #[param(
+        min_length = 1,
+        max_length = 255,
+        pattern = r"^[^\x00]+$",
+        required = false,
+        nullable = false
+    )]
     end: Option<String>,
     /// `next_cursor` of the answer before.
-    #[param(min_length = 1, max_length = 255, pattern = r"^[^\x00]+$", required = false, nullable = false)]
+    #[param(
+        min_length = 1,
+        max_length = 255,
+        pattern = r"^[^\x00]+$",
+        required = false,
+        nullable = false
+    )]
     cursor: Option<String>,
 }
 
@@ -184,7 +202,14 @@ pub(crate) struct WriteHeaders {
     #[param(rename = "If-Unmodified-Since", required = false, nullable = false)]
     if_unmodified_since: Option<String>,
     /// A repeat under the same key gets the first answer again.
-    #[param(rename = "Idempotency-Key", min_length = 1, max_length = 255, pattern = "^[!-~]+$", required = false, nullable = false)]
+    #[param(
+        rename = "Idempotency-Key",
+        min_length = 1,
+        max_length = 255,
+        pattern = "^[!-~]+$",
+        required = false,
+        nullable = false
+    )]
     idempotency_key: Option<String>,
 }
 
@@ -200,7 +225,14 @@ pub(crate) struct AnswerHeaders {
 #[into_params(parameter_in = Header)]
 pub(crate) struct BatchHeaders {
     /// A repeat under the same key gets the first answer again.
-    #[param(rename = "Idempotency-Key", min_length = 1, max_length = 255, pattern = "^[!-~]+$", required = false, nullable = false)]
+    #[param(
+        rename = "Idempotency-Key",
+        min_length = 1,
+        max_length = 255,
+        pattern = "^[!-~]+$",
+        required = false,
+        nullable = false
+    )]
     idempotency_key: Option<String>,
     /// `return=minimal` for a short answer.
     #[param(rename = "Prefer", required = false, nullable = false)]

@@ -1,7 +1,8 @@
 //! Deserialization of the body of a restore, from JSON to domain types.
 
 use kvstore_types::{
-    BatchError, Header, Key, RESTORED_NUMBER_MAX, RestoreBatch, RestoreItem, Revision, Timestamp, WireEntry, limits::BATCH_ITEMS_MAX,
+    BatchError, Header, Key, RESTORED_NUMBER_MAX, RestoreBatch, RestoreItem, Revision, Timestamp,
+    WireEntry, limits::BATCH_ITEMS_MAX,
 };
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -22,19 +23,34 @@ pub(crate) fn parse_restore(body: &[u8]) -> Result<RestoreBatch, Problem> {
     json::check_syntax(text)?;
     let mut faults = Faults::default();
     let batch = batch(text, &mut faults);
-    batch.filter(|_| faults.count() == 0).ok_or_else(|| Problem::with_faults(Kind::BadItems, faults))
+    batch
+        .filter(|_| faults.count() == 0)
+        .ok_or_else(|| Problem::with_faults(Kind::BadItems, faults))
 }
 
 fn batch(text: &str, faults: &mut Faults) -> Option<RestoreBatch> {
     let [expected, items] = json::members(text, "", &["if_applied_revision", "items"], faults)?;
     let expected: Option<u64> = required(expected, "", "if_applied_revision", "a revision", faults);
     if expected.is_some_and(|revision| revision > RESTORED_NUMBER_MAX) {
-        faults.push("/if_applied_revision", format!("a revision is a whole number up to {RESTORED_NUMBER_MAX}"));
+        faults.push(
+            "/if_applied_revision",
+            format!("a revision is a whole number up to {RESTORED_NUMBER_MAX}"),
+        );
         return None;
     }
-    let raw = json::elements(items, "items", BATCH_ITEMS_MAX, |items| BatchError::TooLong { items }.to_string(), faults)?;
+    let raw = json::elements(
+        items,
+        "items",
+        BATCH_ITEMS_MAX,
+        |items| BatchError::TooLong { items }.to_string(),
+        faults,
+    )?;
     let before = faults.count();
-    let items: Vec<_> = raw.into_iter().enumerate().filter_map(|(index, raw)| item(raw, &format!("/items/{index}"), faults)).collect();
+    let items: Vec<_> = raw
+        .into_iter()
+        .enumerate()
+        .filter_map(|(index, raw)| item(raw, &format!("/items/{index}"), faults))
+        .collect();
     if faults.count() > before {
         return None;
     }
@@ -42,7 +58,10 @@ fn batch(text: &str, faults: &mut Faults) -> Option<RestoreBatch> {
         Ok(batch) => Some(batch),
         Err(BatchError::DuplicateKeys(duplicates)) => {
             for (at, first) in duplicates {
-                faults.push(format!("/items/{at}/key"), format!("the key occurs twice: here and at /items/{first}"));
+                faults.push(
+                    format!("/items/{at}/key"),
+                    format!("the key occurs twice: here and at /items/{first}"),
+                );
             }
             None
         }
@@ -55,22 +74,50 @@ fn batch(text: &str, faults: &mut Faults) -> Option<RestoreBatch> {
 
 fn item(raw: &RawValue, at: &str, faults: &mut Faults) -> Option<RestoreItem> {
     let before = faults.count();
-    let WireEntry { key, value, encoding, content_type, version, revision, created_at, updated_at, expires_at } =
-        WireEntry::from_texts(json::members(raw.get(), at, &WireEntry::NAMES, faults)?);
+    let WireEntry {
+        key,
+        value,
+        encoding,
+        content_type,
+        version,
+        revision,
+        created_at,
+        updated_at,
+        expires_at,
+    } = WireEntry::from_texts(json::members(raw.get(), at, &WireEntry::NAMES, faults)?);
     let key = required(key, at, "key", "a string", faults);
-    let key = key.and_then(|Text(key)| Key::new(&key).map_err(|error| faults.push(json::pointer(at, "key"), error.to_string())).ok());
+    let key = key.and_then(|Text(key)| {
+        Key::new(&key)
+            .map_err(|error| faults.push(json::pointer(at, "key"), error.to_string()))
+            .ok()
+    });
     let value = required(value, at, "value", "JSON", faults);
     let faults_of_key = faults.count();
     let given = GivenValue::read(at, [value, encoding, content_type, None], faults);
     let value = given.value.filter(|_| faults.count() == faults_of_key);
-    let value = value_of(value, given.encoding.as_deref(), given.content_type.as_deref(), || at.to_owned(), faults);
+    let value = value_of(
+        value,
+        given.encoding.as_deref(),
+        given.content_type.as_deref(),
+        || at.to_owned(),
+        faults,
+    );
     let version = required(version, at, "version", "a whole number", faults);
     let revision = required(revision, at, "revision", "a whole number", faults).map(Revision);
-    let (created_at, updated_at) = (time(created_at, at, "created_at", faults), time(updated_at, at, "updated_at", faults));
-    let expires_at = expires_at.filter(|raw| raw.get() != "null").and_then(|raw| time(Some(raw), at, "expires_at", faults));
+    let (created_at, updated_at) =
+        (time(created_at, at, "created_at", faults), time(updated_at, at, "updated_at", faults));
+    let expires_at = expires_at
+        .filter(|raw| raw.get() != "null")
+        .and_then(|raw| time(Some(raw), at, "expires_at", faults));
     (faults.count() == before).then_some(())?;
-    let header =
-        Header { version: version?, revision: revision?, created_at: created_at?, updated_at: updated_at?, expires_at, value_len: 0 };
+    let header = Header {
+        version: version?,
+        revision: revision?,
+        created_at: created_at?,
+        updated_at: updated_at?,
+        expires_at,
+        value_len: 0,
+    };
     RestoreItem::new(key?, header, value?).map_err(|error| faults.push(at, error.to_string())).ok()
 }
 
@@ -83,7 +130,13 @@ fn time(raw: Option<&RawValue>, at: &str, name: &str, faults: &mut Faults) -> Op
     parsed
 }
 
-fn required<'a, T: Deserialize<'a>>(raw: Option<&'a RawValue>, at: &str, name: &str, must: &str, faults: &mut Faults) -> Option<T> {
+fn required<'a, T: Deserialize<'a>>(
+    raw: Option<&'a RawValue>,
+    at: &str,
+    name: &str,
+    must: &str,
+    faults: &mut Faults,
+) -> Option<T> {
     match raw {
         Some(raw) => json::member(raw, || json::pointer(at, name), must, faults),
         None => {

@@ -41,7 +41,8 @@ fn digits(out: &mut Vec<u8>, mut number: u32, width: usize) {
 /// Reads a time as [`write_time`] writes it. One that is not a whole number of microseconds could not be given back as it was.
 pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
     let instant: jiff::Timestamp = text.parse().ok()?;
-    (instant.subsec_nanosecond() % 1_000 == 0).then(|| Timestamp::from_micros(instant.as_microsecond()))
+    (instant.subsec_nanosecond() % 1_000 == 0)
+        .then(|| Timestamp::from_micros(instant.as_microsecond()))
 }
 
 /// The time as an HTTP date (RFC 9110, 5.6.7), without its fraction of a second.
@@ -58,7 +59,9 @@ pub(crate) fn http_date_now() -> String {
 /// Reads an HTTP date in each of its three forms (RFC 9110, 5.6.7).
 pub(crate) fn parse_http_date(text: &str) -> Option<Timestamp> {
     let forms = ["%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
-    let date = forms.iter().find_map(|form| jiff::fmt::strtime::parse(form, text).ok()?.to_datetime().ok())?;
+    let date = forms
+        .iter()
+        .find_map(|form| jiff::fmt::strtime::parse(form, text).ok()?.to_datetime().ok())?;
     Some(Timestamp::from_micros(Offset::UTC.to_timestamp(date).ok()?.as_microsecond()))
 }
 
@@ -71,22 +74,38 @@ mod tests {
         let mut out = Vec::new();
         write_time(&mut out, Timestamp::from_micros(1_795_381_200_000_007));
         assert_eq!(String::from_utf8(out).unwrap(), "2026-11-22T21:00:00.000007Z");
-        assert_eq!(http_date(Timestamp::from_micros(1_795_381_200_000_007)).unwrap(), "Sun, 22 Nov 2026 21:00:00 GMT");
+        assert_eq!(
+            http_date(Timestamp::from_micros(1_795_381_200_000_007)).unwrap(),
+            "Sun, 22 Nov 2026 21:00:00 GMT"
+        );
     }
 
     #[test]
     fn http_dates_are_read_in_all_forms() {
-        for text in ["Sun, 06 Nov 1994 08:49:37 GMT", "Sunday, 06-Nov-94 08:49:37 GMT", "Sun Nov  6 08:49:37 1994"] {
-            assert_eq!(parse_http_date(text), Some(Timestamp::from_micros(784_111_777_000_000)), "{text}");
+        for text in [
+            "Sun, 06 Nov 1994 08:49:37 GMT",
+            "Sunday, 06-Nov-94 08:49:37 GMT",
+            "Sun Nov  6 08:49:37 1994",
+        ] {
+            assert_eq!(
+                parse_http_date(text),
+                Some(Timestamp::from_micros(784_111_777_000_000)),
+                "{text}"
+            );
         }
-        for text in ["x", "", "784111777", "Sun, 06 Nov 1994 08:49:37", "Sun, 31 Feb 1994 08:49:37 GMT"] {
+        for text in
+            ["x", "", "784111777", "Sun, 06 Nov 1994 08:49:37", "Sun, 31 Feb 1994 08:49:37 GMT"]
+        {
             assert_eq!(parse_http_date(text), None, "{text:?}");
         }
     }
 
     #[test]
     fn a_time_is_read_as_it_is_written() {
-        assert_eq!(parse_time("2026-11-22T21:00:00.000007Z"), Some(Timestamp::from_micros(1_795_381_200_000_007)));
+        assert_eq!(
+            parse_time("2026-11-22T21:00:00.000007Z"),
+            Some(Timestamp::from_micros(1_795_381_200_000_007))
+        );
         for text in ["2026-11-22T21:00:00.0000071Z", "2026-11-22", "yesterday", ""] {
             assert_eq!(parse_time(text), None, "{text:?}");
         }

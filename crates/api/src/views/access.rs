@@ -8,7 +8,10 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::tokens::{answer, time};
-use crate::{problem::Problem, request::query::Query, response::Response, serializers::grants::Grant, state::Api};
+use crate::{
+    problem::Problem, request::query::Query, response::Response, serializers::grants::Grant,
+    state::Api,
+};
 
 /// The rights of a caller.
 #[derive(Serialize, ToSchema)]

@@ -50,7 +50,10 @@ pub(crate) async fn backup(api: &Api<'_>, request: Request) -> Result<Response, 
     let headers = response.headers_mut();
     headers::no_store(headers);
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-tar"));
-    headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment; filename=\"kvstore-backup.tar\""));
+    headers.insert(
+        header::CONTENT_DISPOSITION,
+        HeaderValue::from_static("attachment; filename=\"kvstore-backup.tar\""),
+    );
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     Ok(response)
 }

@@ -65,17 +65,24 @@ pub(crate) async fn batch(api: &Api<'_>, request: Request) -> Result<Response, P
     let idempotency_key = idempotency_key(&parts.headers)?;
     let limit = Limit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
-    let batch = parse_batch(&received.bytes, idempotency_key, api.service.limits().value_bytes_max)?;
+    let batch =
+        parse_batch(&received.bytes, idempotency_key, api.service.limits().value_bytes_max)?;
     let reservation = received.parsed(api, batch.items().len(), batch.weight()).await?;
     match api.service.batch(batch).await? {
         BatchAnswer::Done { revision, items, replayed } => {
             let minimal = prefers_minimal(&parts.headers);
             let expires = items.iter().any(|item| matches!(item, BatchItem::Stored(entry) if entry.header.expires_at.is_some()));
             let body = if minimal {
-                let revision = revision.map_or(String::new(), |revision| format!(",\"revision\":{revision}"));
+                let revision =
+                    revision.map_or(String::new(), |revision| format!(",\"revision\":{revision}"));
                 Body::from(format!("{{\"count\":{}{revision}}}", items.len()))
             } else {
-                lines_body(b"[".to_vec(), items.into_iter().map(line).collect(), b"]".to_vec(), reservation)
+                lines_body(
+                    b"[".to_vec(),
+                    items.into_iter().map(line).collect(),
+                    b"]".to_vec(),
+                    reservation,
+                )
             };
             let mut response = headers::kv_json(StatusCode::OK, body);
             let headers = response.headers_mut();
@@ -111,7 +118,9 @@ fn conditions_failed(failed: &[FailedCondition]) -> Problem {
     let mut faults = Faults::default();
     for FailedCondition { index, current } in failed {
         let detail = match current {
-            Some(header) => format!("the condition did not hold: the key has revision {}", header.revision),
+            Some(header) => {
+                format!("the condition did not hold: the key has revision {}", header.revision)
+            }
             None => "the condition did not hold: the key does not exist".to_owned(),
         };
         faults.push(format!("/items/{index}"), detail);

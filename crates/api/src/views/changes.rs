@@ -61,7 +61,10 @@ use crate::{
     ),
 )]
 pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
-    let query = Query::parse(request.uri().query(), &["cursor", "initial", "prefix", "limit", "wait", "keys_only"])?;
+    let query = Query::parse(
+        request.uri().query(),
+        &["cursor", "initial", "prefix", "limit", "wait", "keys_only"],
+    )?;
     let streams = accept::prefers(request.headers(), "text", "event-stream");
     let resumed = if streams { last_event_id(request.headers()) } else { None };
     let after = resumed.or(query.non_empty("cursor")).map(cursor).transpose()?;
@@ -87,8 +90,12 @@ pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response,
         let mut response = headers::kv(StatusCode::OK, Body::from_stream(events(listener, first)));
         response.extensions_mut().insert(Endless);
         // A proxy that compresses would hold events back until its buffer is full.
-        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+        response
+            .headers_mut()
+            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
         // Or nginx would collect events before it passes them on.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
         return Ok(response);
@@ -114,7 +121,9 @@ fn last_event_id(headers: &HeaderMap) -> Option<&str> {
 
 fn wait(text: &str) -> Result<Duration, Problem> {
     let seconds = text.parse().ok().filter(|seconds| *seconds <= CHANGES_WAIT_SECONDS_MAX);
-    seconds.map(Duration::from_secs).ok_or_else(|| bad(format!("wait is a whole number of seconds, up to {CHANGES_WAIT_SECONDS_MAX}.")))
+    seconds.map(Duration::from_secs).ok_or_else(|| {
+        bad(format!("wait is a whole number of seconds, up to {CHANGES_WAIT_SECONDS_MAX}."))
+    })
 }
 
 fn lines(events: Vec<ChangeEvent>) -> Vec<Line> {
@@ -142,7 +151,10 @@ fn end(page: &ChangesPage) -> Vec<u8> {
 
 /// Server-sent events, until the server stops or the changes can't be read. Where nothing matches for a while, an event without data moves
 /// the client's cursor on, and keeps the connection.
-fn events(listener: Listener, first: Option<ChangesPage>) -> impl Stream<Item = Result<Bytes, axum::Error>> {
+fn events(
+    listener: Listener,
+    first: Option<ChangesPage>,
+) -> impl Stream<Item = Result<Bytes, axum::Error>> {
     let pages = stream::unfold((listener, first), |(mut listener, ready)| async move {
         let page = match ready {
             Some(page) => page,
@@ -157,7 +169,9 @@ fn events(listener: Listener, first: Option<ChangesPage>) -> impl Stream<Item = 
 async fn next_page(listener: &mut Listener) -> Option<ChangesPage> {
     match listener.next(Duration::from_secs(EVENTS_QUIET_SECONDS_MAX)).await {
         Err(error) if error.is_retryable() => Some(ChangesPage::nothing(listener.place().clone())),
-        page => page.inspect_err(|error| tracing::warn!(%error, "a stream of changes ended")).ok()?,
+        page => {
+            page.inspect_err(|error| tracing::warn!(%error, "a stream of changes ended")).ok()?
+        }
     }
 }
 
@@ -168,7 +182,12 @@ fn event(page: ChangesPage) -> impl Stream<Item = Result<Bytes, axum::Error>> {
     let id = format!("id: {}{LINE_END}", page.next);
     let body = if page.has_news {
         let end = [end(&page), vec![LINE_END as u8; 2]].concat();
-        lines_body(format!("{id}data: {{\"changes\":[").into_bytes(), lines(page.events), end, page.reservations)
+        lines_body(
+            format!("{id}data: {{\"changes\":[").into_bytes(),
+            lines(page.events),
+            end,
+            page.reservations,
+        )
     } else {
         Body::from(format!("{id}{LINE_END}"))
     };

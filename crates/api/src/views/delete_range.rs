@@ -31,11 +31,15 @@ pub(crate) async fn delete_range(api: &Api<'_>, request: Request) -> Result<Resp
     refuse_conditions(request.headers())?;
     let query = Query::parse(request.uri().query(), &["prefix", "start", "end", "cursor"])?;
     // A variable that is not set must not delete everything.
-    if let Some(name) = ["prefix", "start", "end", "cursor"].into_iter().find(|name| query.get(name) == Some("")) {
+    if let Some(name) =
+        ["prefix", "start", "end", "cursor"].into_iter().find(|name| query.get(name) == Some(""))
+    {
         return Err(bad(format!("{name} is empty; leave it out, or say what it is to be.")));
     }
     if ["prefix", "start", "end"].into_iter().all(|name| query.get(name).is_none()) {
-        return Err(bad("Say which keys to delete, with prefix, start or end; or one with key.".to_owned()));
+        return Err(bad(
+            "Say which keys to delete, with prefix, start or end; or one with key.".to_owned()
+        ));
     }
     let done = api.service.delete_range(range_of(&query)?, key_of(&query, "cursor")?).await?;
     let mut out = format!("{{\"deleted\":{}", done.deleted).into_bytes();
@@ -44,11 +48,17 @@ pub(crate) async fn delete_range(api: &Api<'_>, request: Request) -> Result<Resp
 }
 
 fn refuse_conditions(headers: &HeaderMap) -> Result<(), Problem> {
-    match headers.keys().map(http::HeaderName::as_str).find(|name| name.starts_with("if-") || *name == "idempotency-key") {
+    match headers
+        .keys()
+        .map(http::HeaderName::as_str)
+        .find(|name| name.starts_with("if-") || *name == "idempotency-key")
+    {
         None => Ok(()),
         Some(name) => Err(Problem::new(
             Kind::BadCondition,
-            format!("The header {name} is not taken here: the keys of a range are deleted whatever they hold."),
+            format!(
+                "The header {name} is not taken here: the keys of a range are deleted whatever they hold."
+            ),
         )),
     }
 }

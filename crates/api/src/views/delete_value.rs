@@ -35,14 +35,20 @@ pub(crate) async fn delete_value(api: &Api<'_>, request: Request) -> Result<Resp
 async fn delete(api: &Api<'_>, key: &Key, headers: &HeaderMap) -> Result<Response, Problem> {
     let condition = conditions::of_write(headers)?;
     let idempotency_key = idempotency_key(headers)?;
-    match api.service.delete_value(DeleteValue { key: key.clone(), condition, idempotency_key }).await? {
+    match api
+        .service
+        .delete_value(DeleteValue { key: key.clone(), condition, idempotency_key })
+        .await?
+    {
         DeleteAnswer::Deleted { replayed } => {
             let mut response = headers::kv(StatusCode::NO_CONTENT, Body::empty());
             headers::replayed(response.headers_mut(), replayed);
             Ok(response)
         }
         DeleteAnswer::Absent { replayed: false } => Err(not_found()),
-        DeleteAnswer::Absent { replayed: true } => Err(not_found().header(headers::IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"))),
+        DeleteAnswer::Absent { replayed: true } => {
+            Err(not_found().header(headers::IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true")))
+        }
         DeleteAnswer::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
     }
 }

@@ -74,7 +74,10 @@ impl Cluster {
         }
         let can_serve = health.can_serve();
         let own = Node::new(own_url.to_owned(), can_serve, health.status.state.as_str());
-        let others = health.others.states().map(|(url, state)| Node::new(url.to_owned(), state.serves(), state.as_str()));
+        let others = health
+            .others
+            .states()
+            .map(|(url, state)| Node::new(url.to_owned(), state.serves(), state.as_str()));
         let nodes: Vec<_> = std::iter::once(own).chain(others).collect();
         let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
         let healthy = nodes.iter().filter(|node| node.healthy).count();
@@ -102,14 +105,21 @@ impl Cluster {
         let nodes = status.nodes.iter().enumerate().map(|(at, node)| {
             let is_own = at == 0;
             let state = if is_own { Some(health.status.state) } else { node.state };
-            let healthy = if is_own { health.can_serve() } else { state.is_some_and(StoreState::reads) };
+            let healthy =
+                if is_own { health.can_serve() } else { state.is_some_and(StoreState::reads) };
             Node {
                 role: Some(node.role.as_str()),
                 lag: node.lag,
-                last_contact_ms: node.last_contact.map(|last| u64::try_from(last.as_millis()).unwrap_or(u64::MAX)),
+                last_contact_ms: node
+                    .last_contact
+                    .map(|last| u64::try_from(last.as_millis()).unwrap_or(u64::MAX)),
                 reachable: Some(node.is_reachable()),
                 problem: node.problem.clone(),
-                ..Node::new(format!("{}/kv-store/v1", node.url), healthy, state.map_or("silent", StoreState::as_str))
+                ..Node::new(
+                    format!("{}/kv-store/v1", node.url),
+                    healthy,
+                    state.map_or("silent", StoreState::as_str),
+                )
             }
         });
         let nodes: Vec<_> = nodes.collect();
@@ -161,7 +171,16 @@ struct Node {
 
 impl Node {
     const fn new(url: String, healthy: bool, state: &'static str) -> Self {
-        Self { url, healthy, state, role: None, lag: None, last_contact_ms: None, reachable: None, problem: None }
+        Self {
+            url,
+            healthy,
+            state,
+            role: None,
+            lag: None,
+            last_contact_ms: None,
+            reachable: None,
+            problem: None,
+        }
     }
 }
 
@@ -214,7 +233,11 @@ struct Backup {
 
 impl Backup {
     fn of(health: BackupHealth) -> Self {
-        Self { last: health.last.map(time_text), age_seconds: health.age.map(|age| age.as_secs()), failed: health.has_failed }
+        Self {
+            last: health.last.map(time_text),
+            age_seconds: health.age.map(|age| age.as_secs()),
+            failed: health.has_failed,
+        }
     }
 }
 
@@ -239,10 +262,27 @@ struct Archive {
 }
 
 impl Archive {
-    fn of(ArchiveHealth { behind, restorable_since, last_snapshot_at, snapshot_requested, problem, problem_kinds }: ArchiveHealth) -> Self {
+    fn of(
+        ArchiveHealth {
+            behind,
+            restorable_since,
+            last_snapshot_at,
+            snapshot_requested,
+            problem,
+            problem_kinds,
+        }: ArchiveHealth,
+    ) -> Self {
         let behind_seconds = behind.as_secs() + u64::from(behind.subsec_nanos() > 0);
-        let (restorable_since, last_snapshot_at) = (restorable_since.map(time_text), last_snapshot_at.map(time_text));
-        Self { behind_seconds, restorable_since, last_snapshot_at, snapshot_requested, problem, problem_kinds }
+        let (restorable_since, last_snapshot_at) =
+            (restorable_since.map(time_text), last_snapshot_at.map(time_text));
+        Self {
+            behind_seconds,
+            restorable_since,
+            last_snapshot_at,
+            snapshot_requested,
+            problem,
+            problem_kinds,
+        }
     }
 }
 

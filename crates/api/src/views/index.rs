@@ -93,9 +93,16 @@ impl Index {
 )]
 pub(crate) async fn index(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let mut response = if accept::prefers(request.headers(), "text", "html") {
-        static_files::confine(headers::plain(StatusCode::OK, "text/html; charset=utf-8", page(api, &request)), POLICY)
+        static_files::confine(
+            headers::plain(StatusCode::OK, "text/html; charset=utf-8", page(api, &request)),
+            POLICY,
+        )
     } else {
-        headers::plain(StatusCode::OK, "application/json", serde_json::to_vec(&Index::at(api.options.node_url.clone())).unwrap_or_default())
+        headers::plain(
+            StatusCode::OK,
+            "application/json",
+            serde_json::to_vec(&Index::at(api.options.node_url.clone())).unwrap_or_default(),
+        )
     };
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
     Ok(response)
@@ -105,9 +112,12 @@ pub(crate) async fn index(api: &Api<'_>, request: Request) -> Result<Response, P
 fn page(api: &Api<'_>, request: &Request) -> String {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let node = api.options.node_url.strip_suffix("/kv-store/v1").unwrap_or(&api.options.node_url);
-    let origin = host.map_or_else(|| node.to_owned(), |host| format!("{}://{host}", api.options.scheme()));
+    let origin =
+        host.map_or_else(|| node.to_owned(), |host| format!("{}://{host}", api.options.scheme()));
     let page = PAGE.replace("{{version}}", env!("CARGO_PKG_VERSION"));
-    let page = WITH_TOKEN.iter().fold(page, |page, (place, html)| page.replace(place, if api.needs_token { html } else { "" }));
+    let page = WITH_TOKEN.iter().fold(page, |page, (place, html)| {
+        page.replace(place, if api.needs_token { html } else { "" })
+    });
     page.replace("{{origin}}", &escaped(&origin))
 }
 

@@ -62,20 +62,24 @@ pub(crate) async fn create_link(api: &Api<'_>, request: Request) -> Result<Respo
     let LinkBody { path, ttl, filename } = document(api, request).await?;
     let ttl = ttl.unwrap_or(TTL_SECONDS_DEFAULT);
     let mut faults = Faults::default();
-    let is_path = path.strip_prefix(BASE).is_some_and(|rest| rest.starts_with('/')) && path.parse::<Uri>().is_ok() && !path.contains('#');
+    let is_path = path.strip_prefix(BASE).is_some_and(|rest| rest.starts_with('/'))
+        && path.parse::<Uri>().is_ok()
+        && !path.contains('#');
     let mut parameters = path.split_once('?').unwrap_or_default().1.split('&');
     if !is_path {
         faults.push("/path", format!("it is a path below {BASE}/, percent-encoded, with its query and without a host or a fragment"));
-    } else if parameters.any(|parameter| parameter.starts_with(SIGNATURE) || parameter.starts_with(FILENAME)) {
+    } else if parameters
+        .any(|parameter| parameter.starts_with(SIGNATURE) || parameter.starts_with(FILENAME))
+    {
         faults.push("/path", "the server adds the parameters link and filename; send a file name as the member filename");
     }
     if !(1..=TTL_SECONDS_MAX).contains(&ttl) {
         faults.push("/ttl", format!("it is a whole number of seconds from 1 to {TTL_SECONDS_MAX}"));
     }
-    if filename
-        .as_ref()
-        .is_some_and(|name| !(1..=FILENAME_BYTES_MAX).contains(&name.len()) || name.contains(link::is_forbidden_in_filename))
-    {
+    if filename.as_ref().is_some_and(|name| {
+        !(1..=FILENAME_BYTES_MAX).contains(&name.len())
+            || name.contains(link::is_forbidden_in_filename)
+    }) {
         faults.push("/filename", format!("it has 1 to {FILENAME_BYTES_MAX} bytes, without slashes, backslashes and control characters"));
     }
     if faults.count() > 0 {

@@ -85,9 +85,12 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
     Query::parse(request.uri().query(), &[])?;
     api.service.check(Right::Admin)?;
     let status = api.service.health().await.status;
-    let cluster =
-        status.cluster.ok_or(StoreError::NotSupported("this node is not one of a cluster")).map_err(kvstore_service::ServiceError::from)?;
-    let (has_leader, nodes_to_spare, problem) = (cluster.leader().is_some(), cluster.nodes_to_spare(), cluster.problem());
+    let cluster = status
+        .cluster
+        .ok_or(StoreError::NotSupported("this node is not one of a cluster"))
+        .map_err(kvstore_service::ServiceError::from)?;
+    let (has_leader, nodes_to_spare, problem) =
+        (cluster.leader().is_some(), cluster.nodes_to_spare(), cluster.problem());
     let members = cluster.nodes.into_iter().map(|node| ClusterMember {
         reachable: node.is_reachable(),
         problem: node.problem,
@@ -95,10 +98,16 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
         url: node.url,
         role: node.role.as_str(),
         lag: node.lag,
-        last_contact_ms: node.last_contact.map(|last| u64::try_from(last.as_millis()).unwrap_or(u64::MAX)),
+        last_contact_ms: node
+            .last_contact
+            .map(|last| u64::try_from(last.as_millis()).unwrap_or(u64::MAX)),
     });
     let document = Members { members: members.collect(), has_leader, nodes_to_spare, problem };
-    Ok(headers::plain(StatusCode::OK, "application/json", serde_json::to_vec(&document).unwrap_or_default()))
+    Ok(headers::plain(
+        StatusCode::OK,
+        "application/json",
+        serde_json::to_vec(&document).unwrap_or_default(),
+    ))
 }
 
 /// Take a node into the cluster
@@ -116,8 +125,15 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
 )]
 pub(crate) async fn add_member(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let NewMember { url, replaces } = document(api, request).await?;
-    let replaces = replaces.map(|id| parse_id(&id).ok_or_else(|| fault("/replaces", NO_ID.to_owned()))).transpose()?;
-    api.service.change_members(MembershipChange::Add { url: address(&url, api.options.scheme()), replaces }).await?;
+    let replaces = replaces
+        .map(|id| parse_id(&id).ok_or_else(|| fault("/replaces", NO_ID.to_owned())))
+        .transpose()?;
+    api.service
+        .change_members(MembershipChange::Add {
+            url: address(&url, api.options.scheme()),
+            replaces,
+        })
+        .await?;
     Ok(headers::no_content())
 }
 
@@ -134,7 +150,9 @@ pub(crate) async fn add_member(api: &Api<'_>, request: Request) -> Result<Respon
 pub(crate) async fn remove_member(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     let id = request.uri().path().strip_prefix(MEMBERS).unwrap_or_default().trim_end_matches('/');
-    let id = parse_id(id).ok_or_else(|| Problem::new(Kind::MembersUnfit, format!("The path names no node: {NO_ID}.")))?;
+    let id = parse_id(id).ok_or_else(|| {
+        Problem::new(Kind::MembersUnfit, format!("The path names no node: {NO_ID}."))
+    })?;
     api.service.change_members(MembershipChange::Remove { id }).await?;
     Ok(headers::no_content())
 }
@@ -162,7 +180,8 @@ fn fault(pointer: &str, detail: String) -> Problem {
     Problem::with_faults(Kind::BadItems, faults)
 }
 
-const NO_ID: &str = "an id has 16 hexadecimal digits, as GET /kv-store/v1/cluster/members/ tells it";
+const NO_ID: &str =
+    "an id has 16 hexadecimal digits, as GET /kv-store/v1/cluster/members/ tells it";
 
 fn parse_id(text: &str) -> Option<u64> {
     let is_id = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());

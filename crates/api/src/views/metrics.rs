@@ -27,5 +27,9 @@ use crate::{
 pub(crate) async fn metrics(api: &Api<'_>, _: Request) -> Result<Response, Problem> {
     api.service.check(Right::Metrics)?;
     api.service.publish_load();
-    Ok(headers::plain(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", (api.options.render_metrics)()))
+    Ok(headers::plain(
+        StatusCode::OK,
+        "text/plain; version=0.0.4; charset=utf-8",
+        (api.options.render_metrics)(),
+    ))
 }

@@ -29,7 +29,12 @@ const ADMIN_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'se
     require-trusted-types-for 'script'; trusted-types 'none'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// A page at the path that ends with `name`. A proxy may serve it under another path, so its links are relative, and need the slash.
-fn page(page: &'static Asset, policy: &'static str, name: &'static str, request: &Request) -> Result<Response, Problem> {
+fn page(
+    page: &'static Asset,
+    policy: &'static str,
+    name: &'static str,
+    request: &Request,
+) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     if request.uri().path().ends_with('/') {
         return Ok(static_files::confine(static_files::answer(page, request.headers())?, policy));
@@ -160,7 +165,8 @@ enum File {
 pub(crate) async fn asset(_: &Api<'_>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     let name = request.uri().path().strip_prefix(ASSETS_PATH).unwrap_or_default();
-    let asset = static_files::find(name).ok_or_else(|| Problem::new(Kind::UnknownPath, "The pages have no file of this name."))?;
+    let asset = static_files::find(name)
+        .ok_or_else(|| Problem::new(Kind::UnknownPath, "The pages have no file of this name."))?;
     static_files::answer(asset, request.headers())
 }
 
@@ -171,8 +177,13 @@ mod tests {
     #[test]
     fn the_document_lists_the_files_that_are_served() {
         let schema = serde_json::to_value(<File as utoipa::PartialSchema>::schema()).unwrap();
-        let listed: Vec<_> = schema["enum"].as_array().unwrap().iter().map(|name| name.as_str().unwrap()).collect();
-        let served: Vec<_> = static_files::ASSETS.iter().map(|asset| asset.name).filter(|name| !name.contains('/')).collect();
+        let listed: Vec<_> =
+            schema["enum"].as_array().unwrap().iter().map(|name| name.as_str().unwrap()).collect();
+        let served: Vec<_> = static_files::ASSETS
+            .iter()
+            .map(|asset| asset.name)
+            .filter(|name| !name.contains('/'))
+            .collect();
         assert_eq!(listed, served);
     }
 }

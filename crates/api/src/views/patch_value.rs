@@ -85,24 +85,43 @@ async fn patch(api: &Api<'_>, key: &Key, request: Request) -> Result<Response, P
     let media = media(headers)?;
     let is_merge = media.is("application/merge-patch+json");
     if !is_merge && media != Media::Json {
-        let problem = Problem::new(Kind::MediaType, format!("A patch has one of these media types: {TAKEN}."));
+        let problem = Problem::new(
+            Kind::MediaType,
+            format!("A patch has one of these media types: {TAKEN}."),
+        );
         return Err(problem.header(ACCEPT_PATCH, HeaderValue::from_static(TAKEN)));
     }
     let limit = Limit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, headers, body, limit).await?;
     let text = json::text(&received.bytes)?;
-    let (edit, expiry) = if is_merge { (parse_merge(text)?, Expiry::Keep) } else { parse_patch(text)? };
+    let (edit, expiry) =
+        if is_merge { (parse_merge(text)?, Expiry::Keep) } else { parse_patch(text)? };
     let idempotency = idempotency_key.map(|key_of_request| {
-        let named = |name: HeaderName| headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
+        let named =
+            |name: HeaderName| headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
         let form = if is_merge { &b"merge"[..] } else { b"patch" };
-        let mut parts = vec![form, key.as_bytes(), named(header::IF_MATCH), named(header::IF_NONE_MATCH), &received.bytes];
+        let mut parts = vec![
+            form,
+            key.as_bytes(),
+            named(header::IF_MATCH),
+            named(header::IF_NONE_MATCH),
+            &received.bytes,
+        ];
         parts.extend(headers.get(header::IF_UNMODIFIED_SINCE).map(HeaderValue::as_bytes));
         (key_of_request, RequestHash::of_parts(&parts))
     });
-    match api.service.patch_value(PatchValue { key: key.clone(), edit, expiry, condition, idempotency }).await? {
-        PatchAnswer::Stored { entry, created, replayed } => Ok(stored(entry, created, replayed, headers)),
+    match api
+        .service
+        .patch_value(PatchValue { key: key.clone(), edit, expiry, condition, idempotency })
+        .await?
+    {
+        PatchAnswer::Stored { entry, created, replayed } => {
+            Ok(stored(entry, created, replayed, headers))
+        }
         PatchAnswer::Absent => Err(not_found()),
-        PatchAnswer::Unfit(why) => Err(Problem::new(Kind::Unfit, format!("The patch does not fit: {why}."))),
+        PatchAnswer::Unfit(why) => {
+            Err(Problem::new(Kind::Unfit, format!("The patch does not fit: {why}.")))
+        }
         PatchAnswer::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
     }
 }

@@ -44,14 +44,26 @@ pub(crate) async fn livez(_: &Api<'_>, _: Request) -> Result<Response, Problem> 
 pub(crate) async fn readyz(api: &Api<'_>, _: Request) -> Result<Response, Problem> {
     api.leaving.probed();
     if api.leaving.has_begun() {
-        return Ok(headers::plain(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", "stopping\n"));
+        return Ok(headers::plain(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "text/plain; charset=utf-8",
+            "stopping\n",
+        ));
     }
     let health = api.service.health().await;
     if !api.service.known_tokens().can_admit() {
-        return Ok(headers::plain(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", "unreachable\n"));
+        return Ok(headers::plain(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "text/plain; charset=utf-8",
+            "unreachable\n",
+        ));
     }
     let status = if health.can_serve() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    Ok(headers::plain(status, "text/plain; charset=utf-8", format!("{}\n", health.status.state.as_str())))
+    Ok(headers::plain(
+        status,
+        "text/plain; charset=utf-8",
+        format!("{}\n", health.status.state.as_str()),
+    ))
 }
 
 /// Whether this node orders writes
@@ -75,11 +87,14 @@ pub(crate) async fn leads(api: &Api<'_>, _: Request) -> Result<Response, Problem
     let status = api.service.health().await.status;
     // A node that is to be in a cluster, and is not yet, orders nothing.
     let cluster = status.cluster.as_ref();
-    let role = cluster.map_or(MemberRole::Leader, |cluster| cluster.nodes.first().map_or(MemberRole::Learner, |own| own.role));
-    let code = if role == MemberRole::Leader && cluster.is_none_or(|cluster| cluster.leader().is_some()) {
-        StatusCode::OK
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
-    };
+    let role = cluster.map_or(MemberRole::Leader, |cluster| {
+        cluster.nodes.first().map_or(MemberRole::Learner, |own| own.role)
+    });
+    let code =
+        if role == MemberRole::Leader && cluster.is_none_or(|cluster| cluster.leader().is_some()) {
+            StatusCode::OK
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        };
     Ok(headers::plain(code, "text/plain; charset=utf-8", format!("{}\n", role.as_str())))
 }

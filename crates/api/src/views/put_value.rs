@@ -69,7 +69,13 @@ pub(crate) async fn put_value(api: &Api<'_>, request: Request) -> Result<Respons
     named(answer, &key)
 }
 
-async fn put(api: &Api<'_>, key: &Key, query: &Query<'_>, headers: &HeaderMap, body: axum::body::Body) -> Result<Response, Problem> {
+async fn put(
+    api: &Api<'_>,
+    key: &Key,
+    query: &Query<'_>,
+    headers: &HeaderMap,
+    body: axum::body::Body,
+) -> Result<Response, Problem> {
     let condition = conditions::of_write(headers)?;
     let idempotency_key = idempotency_key(headers)?;
     let media = media(headers)?;
@@ -84,10 +90,13 @@ async fn put(api: &Api<'_>, key: &Key, query: &Query<'_>, headers: &HeaderMap, b
     let limits = api.service.limits();
     let body_limit = Limit { bytes: limits.body_bytes_max, name: "max_body_bytes" };
     let value_limit = Limit { bytes: limits.value_bytes_max, name: "max_value_bytes" };
-    let limit = if is_json || body_limit.bytes < value_limit.bytes { body_limit } else { value_limit };
+    let limit =
+        if is_json || body_limit.bytes < value_limit.bytes { body_limit } else { value_limit };
     let query_expiry = expiry(query)?;
     if is_json && query_expiry.is_some() {
-        return Err(query::bad("The ttl of a JSON body is its member \"ttl\"; leave the parameter out.".to_owned()));
+        return Err(query::bad(
+            "The ttl of a JSON body is its member \"ttl\"; leave the parameter out.".to_owned(),
+        ));
     }
     let (bytes, reservation) = body::receive(api, headers, body, limit).await?.into_parts();
     let PutBody { value, expiry } = if is_json {
@@ -109,19 +118,29 @@ async fn put(api: &Api<'_>, key: &Key, query: &Query<'_>, headers: &HeaderMap, b
 /// The answer to a put. The request's headers say how much it tells.
 pub(crate) fn put_answer(answer: PutAnswer, headers: &HeaderMap) -> Result<Response, Problem> {
     match answer {
-        PutAnswer::Stored { entry, created, replayed } => Ok(stored(entry, created, replayed, headers)),
+        PutAnswer::Stored { entry, created, replayed } => {
+            Ok(stored(entry, created, replayed, headers))
+        }
         PutAnswer::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
     }
 }
 
 /// The answer to a write of one entry: the entry as it is now, without its value where the client prefers that.
-pub(super) fn stored(mut entry: Entry, created: bool, replayed: bool, asked: &HeaderMap) -> Response {
+pub(super) fn stored(
+    mut entry: Entry,
+    created: bool,
+    replayed: bool,
+    asked: &HeaderMap,
+) -> Response {
     let (header, location) = (entry.header, key::location(&entry.key).filter(|_| created));
     let minimal = prefers_minimal(asked);
     if minimal {
         entry.value = None;
     }
-    let mut response = headers::kv_json(if created { StatusCode::CREATED } else { StatusCode::OK }, entry_body(entry));
+    let mut response = headers::kv_json(
+        if created { StatusCode::CREATED } else { StatusCode::OK },
+        entry_body(entry),
+    );
     let headers = response.headers_mut();
     headers::describe(headers, &header, Form::Json);
     headers::replayed(headers, replayed);
@@ -134,7 +153,12 @@ pub(super) fn stored(mut entry: Entry, created: bool, replayed: bool, asked: &He
 
 /// The body as a value.
 fn value_of(media: Media, body: Vec<u8>) -> Result<Value, Problem> {
-    let no_document = |why| Problem::new(Kind::BadJson, format!("The body is no JSON document that can be kept: {why}."));
+    let no_document = |why| {
+        Problem::new(
+            Kind::BadJson,
+            format!("The body is no JSON document that can be kept: {why}."),
+        )
+    };
     let media_type = match media {
         Media::Json => return Value::json(json::text(&body)?).map_err(no_document),
         Media::Form if parse_put(&body).is_ok() => {
@@ -155,19 +179,26 @@ fn expiry(query: &Query<'_>) -> Result<Option<Expiry>, Problem> {
         Some(KEEP) => return Ok(Some(Expiry::Keep)),
         Some(text) => text,
     };
-    let seconds = text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten();
+    let seconds =
+        text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten();
     let ttl = Ttl::from_seconds(seconds.unwrap_or(0));
-    ttl.map(|ttl| Some(Expiry::Set(Some(ttl)))).map_err(|error| query::bad(sentence(&format!("{error}, or {KEEP}"))))
+    ttl.map(|ttl| Some(Expiry::Set(Some(ttl))))
+        .map_err(|error| query::bad(sentence(&format!("{error}, or {KEEP}"))))
 }
 
 /// The answer to a write whose condition did not hold: it names what is there.
 pub(super) fn condition_failed(current: Option<&kvstore_types::Header>) -> Problem {
     match current {
         Some(header) => {
-            let detail = format!("The condition did not hold: the key has revision {}.", header.revision);
-            Problem::new(Kind::PreconditionFailed, detail).header(header::ETAG, headers::etag(header, Form::Json))
+            let detail =
+                format!("The condition did not hold: the key has revision {}.", header.revision);
+            Problem::new(Kind::PreconditionFailed, detail)
+                .header(header::ETAG, headers::etag(header, Form::Json))
         }
-        None => Problem::new(Kind::PreconditionFailed, "The condition did not hold: the key does not exist."),
+        None => Problem::new(
+            Kind::PreconditionFailed,
+            "The condition did not hold: the key does not exist.",
+        ),
     }
 }
 

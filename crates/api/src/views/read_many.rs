@@ -50,7 +50,8 @@ pub(crate) async fn read_many(api: &Api<'_>, request: Request) -> Result<Respons
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let keys = parse_keys(&received.bytes)?;
     drop(received);
-    let ManyAnswer { entries, applied, reservation } = api.service.read_many(&keys, consistency).await?;
+    let ManyAnswer { entries, applied, reservation } =
+        api.service.read_many(&keys, consistency).await?;
     let expires = entries.iter().flatten().any(|entry| entry.header.expires_at.is_some());
     let lines = entries.into_iter().map(|entry| entry.map_or(Line::Null, Line::Entry)).collect();
     let body = lines_body(b"{\"results\":[".to_vec(), lines, b"]}".to_vec(), reservation);

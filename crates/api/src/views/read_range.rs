@@ -76,13 +76,19 @@ pub(crate) async fn read_range(api: &Api<'_>, request: Request) -> Result<Respon
         asked.projection = Projection::Header;
     }
     let RangeAnswer { page, reservation } = api.service.read_range(&asked, consistency).await?;
-    let applied = (consistency == Consistency::Stale && api.service.tells_applied()).then_some(page.applied);
+    let applied =
+        (consistency == Consistency::Stale && api.service.tells_applied()).then_some(page.applied);
     let mut response = if query.flag("count_only")? {
         let mut out = format!("{{\"count\":{},\"results\":[]", page.entries.len()).into_bytes();
         cursor_member(&mut out, page.next.as_ref());
         headers::kv_json(StatusCode::OK, Body::from(out))
     } else {
-        let listing = Listing { entries: page.entries, prefixes: None, next: page.next, reservations: vec![reservation] };
+        let listing = Listing {
+            entries: page.entries,
+            prefixes: None,
+            next: page.next,
+            reservations: vec![reservation],
+        };
         page_of(api, listing, &query).await?
     };
     headers::applied(response.headers_mut(), applied);
@@ -105,16 +111,28 @@ const KNOWN: &[&str] = &[
     "consistency",
 ];
 
-async fn folders(api: &Api<'_>, scan: RangeQuery, query: &Query<'_>, delimiter: &str) -> Result<Response, Problem> {
+async fn folders(
+    api: &Api<'_>,
+    scan: RangeQuery,
+    query: &Query<'_>,
+    delimiter: &str,
+) -> Result<Response, Problem> {
     if query.flag("count_only")? || query.get("consistency") == Some("stale") {
-        return Err(bad("delimiter can't be used together with count_only, nor with consistency=stale.".to_owned()));
+        return Err(bad(
+            "delimiter can't be used together with count_only, nor with consistency=stale."
+                .to_owned(),
+        ));
     }
     if scan.filter.is_some() {
-        return Err(bad("delimiter can't be used together with contains: a search shows whole keys.".to_owned()));
+        return Err(bad(
+            "delimiter can't be used together with contains: a search shows whole keys.".to_owned(),
+        ));
     }
     let prefix = query.non_empty("prefix").unwrap_or_default();
-    let folders = FoldersQuery { scan, prefix, delimiter, folders_only: query.flag("folders_only")? };
-    let FoldersAnswer { entries, prefixes, next, reservations } = api.service.read_folders(folders).await?;
+    let folders =
+        FoldersQuery { scan, prefix, delimiter, folders_only: query.flag("folders_only")? };
+    let FoldersAnswer { entries, prefixes, next, reservations } =
+        api.service.read_folders(folders).await?;
     page_of(api, Listing { entries, prefixes: Some(prefixes), next, reservations }, query).await
 }
 
@@ -128,8 +146,14 @@ struct Listing {
 }
 
 /// The page with previews, which may end it earlier.
-async fn with_previews(api: &Api<'_>, mut page: Listing, bytes: usize, query: &Query<'_>) -> Result<Listing, Problem> {
-    let PreviewsAnswer { entries, cut_after, reservations } = api.service.read_previews(page.entries, bytes, consistency(query)?).await?;
+async fn with_previews(
+    api: &Api<'_>,
+    mut page: Listing,
+    bytes: usize,
+    query: &Query<'_>,
+) -> Result<Listing, Problem> {
+    let PreviewsAnswer { entries, cut_after, reservations } =
+        api.service.read_previews(page.entries, bytes, consistency(query)?).await?;
     if let (Some(last), Some(prefixes)) = (&cut_after, &mut page.prefixes) {
         let reverse = query.flag("reverse")?;
         prefixes.retain(|folder| (folder.as_str() < last.as_str()) != reverse);
@@ -139,10 +163,11 @@ async fn with_previews(api: &Api<'_>, mut page: Listing, bytes: usize, query: &Q
 }
 
 async fn page_of(api: &Api<'_>, page: Listing, query: &Query<'_>) -> Result<Response, Problem> {
-    let (Listing { entries, prefixes, next, reservations }, line): (_, fn(Entry) -> Line) = match preview(query)? {
-        Some(bytes) => (with_previews(api, page, bytes, query).await?, preview_line),
-        None => (page, Line::Entry),
-    };
+    let (Listing { entries, prefixes, next, reservations }, line): (_, fn(Entry) -> Line) =
+        match preview(query)? {
+            Some(bytes) => (with_previews(api, page, bytes, query).await?, preview_line),
+            None => (page, Line::Entry),
+        };
     let before = format!("{{\"count\":{},\"results\":[", entries.len()).into_bytes();
     let mut after = Vec::with_capacity(64);
     after.push(b']');
@@ -152,7 +177,8 @@ async fn page_of(api: &Api<'_>, page: Listing, query: &Query<'_>) -> Result<Resp
     cursor_member(&mut after, next.as_ref());
     let expires = entries.iter().any(|entry| entry.header.expires_at.is_some());
     let lines = entries.into_iter().map(line).collect();
-    let mut response = headers::kv_json(StatusCode::OK, lines_body(before, lines, after, reservations));
+    let mut response =
+        headers::kv_json(StatusCode::OK, lines_body(before, lines, after, reservations));
     if expires {
         headers::no_store(response.headers_mut());
     }
@@ -200,12 +226,17 @@ pub(crate) async fn head_range(api: &Api<'_>, request: Request) -> Result<Respon
 
 /// The key that a parameter names.
 pub(super) fn key_of(query: &Query<'_>, name: &str) -> Result<Option<Key>, Problem> {
-    query.non_empty(name).map(Key::new).transpose().map_err(|error| bad(format!("{name} is not a key: {error}.")))
+    query
+        .non_empty(name)
+        .map(Key::new)
+        .transpose()
+        .map_err(|error| bad(format!("{name} is not a key: {error}.")))
 }
 
 /// The range between `start` and `end`, of keys that begin with `prefix`.
 pub(super) fn range_of(query: &Query<'_>) -> Result<KeyRange, Problem> {
-    let range = KeyRange::new(key_of(query, "start")?, key_of(query, "end")?, query.non_empty("prefix"));
+    let range =
+        KeyRange::new(key_of(query, "start")?, key_of(query, "end")?, query.non_empty("prefix"));
     range.map_err(|error| bad(sentence(&error.to_string())))
 }
 
@@ -216,7 +247,11 @@ fn range_query(query: &Query<'_>) -> Result<RangeQuery, Problem> {
         after: key_of(query, "cursor")?,
         limit: query.get("limit").map_or(Ok(PAGE_ENTRIES_MAX), limit)?,
         reverse: query.flag("reverse")?,
-        projection: if preview(query)?.is_some() || query.flag("keys_only")? { Projection::Header } else { Projection::Full },
+        projection: if preview(query)?.is_some() || query.flag("keys_only")? {
+            Projection::Header
+        } else {
+            Projection::Full
+        },
     })
 }
 
@@ -227,7 +262,9 @@ fn preview(query: &Query<'_>) -> Result<Option<usize>, Problem> {
         return Err(bad("preview can't be used together with count_only.".to_owned()));
     }
     let bytes = text.parse().ok().filter(|bytes| (1..=PREVIEW_BYTES_MAX).contains(bytes));
-    bytes.map(Some).ok_or_else(|| bad(format!("preview is a number of bytes from 1 to {PREVIEW_BYTES_MAX}.")))
+    bytes
+        .map(Some)
+        .ok_or_else(|| bad(format!("preview is a number of bytes from 1 to {PREVIEW_BYTES_MAX}.")))
 }
 
 /// Any integer above the greatest page counts as that page, however many digits it has.
@@ -238,6 +275,8 @@ pub(super) fn limit(text: &str) -> Result<usize, Problem> {
     if is_number && limit > 0 {
         Ok(limit)
     } else {
-        Err(bad(format!("limit is a whole number from 1 up; more than {PAGE_ENTRIES_MAX} counts as that.")))
+        Err(bad(format!(
+            "limit is a whole number from 1 up; more than {PAGE_ENTRIES_MAX} counts as that."
+        )))
     }
 }

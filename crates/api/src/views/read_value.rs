@@ -50,7 +50,8 @@ const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
 )]
 pub(crate) async fn read_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let asked = Asked::of(&request)?;
-    let ReadAnswer { entry, applied } = api.service.read_value(&asked.key, Projection::Full, asked.consistency).await?;
+    let ReadAnswer { entry, applied } =
+        api.service.read_value(&asked.key, Projection::Full, asked.consistency).await?;
     let entry = entry.ok_or_else(|| not_found_as_of(applied))?;
     let header = entry.header;
     let form = asked.form(&request, entry.media_type.as_ref());
@@ -62,19 +63,32 @@ pub(crate) async fn read_value(api: &Api<'_>, request: Request) -> Result<Respon
     }
     let value = entry.value.unwrap_or_default();
     let length = value.len();
-    match range::of(request.headers(), length, &headers::etag(&header, form), http_date(header.updated_at).as_ref()) {
+    match range::of(
+        request.headers(),
+        length,
+        &headers::etag(&header, form),
+        http_date(header.updated_at).as_ref(),
+    ) {
         Part::Whole => Ok(raw(Body::from(value), &header, entry.media_type.as_ref(), applied)),
         Part::Bytes(part) => {
             let place = format!("bytes {}-{}/{length}", part.start, part.end - 1);
-            let mut response = raw(Body::from(value.slice(part)), &header, entry.media_type.as_ref(), applied);
+            let mut response =
+                raw(Body::from(value.slice(part)), &header, entry.media_type.as_ref(), applied);
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-            response.headers_mut().extend(HeaderValue::try_from(place).map(|place| (header::CONTENT_RANGE, place)));
+            response
+                .headers_mut()
+                .extend(HeaderValue::try_from(place).map(|place| (header::CONTENT_RANGE, place)));
             Ok(response)
         }
         Part::Nothing => {
-            let problem =
-                Problem::new(Kind::RangeUnfit, format!("The value has {length} bytes; ask for a range that begins before its end."));
-            let place = HeaderValue::try_from(format!("bytes */{length}")).unwrap_or(HeaderValue::from_static("bytes */*"));
+            let problem = Problem::new(
+                Kind::RangeUnfit,
+                format!(
+                    "The value has {length} bytes; ask for a range that begins before its end."
+                ),
+            );
+            let place = HeaderValue::try_from(format!("bytes */{length}"))
+                .unwrap_or(HeaderValue::from_static("bytes */*"));
             Err(problem.header(header::CONTENT_RANGE, place))
         }
     }
@@ -101,7 +115,8 @@ pub(crate) fn shown(read: Result<ReadAnswer, ServiceError>) -> Result<Response, 
 )]
 pub(crate) async fn head_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let asked = Asked::of(&request)?;
-    let ReadAnswer { entry, applied } = api.service.read_value(&asked.key, Projection::Header, asked.consistency).await?;
+    let ReadAnswer { entry, applied } =
+        api.service.read_value(&asked.key, Projection::Header, asked.consistency).await?;
     let Entry { header, media_type, .. } = entry.ok_or_else(|| not_found_as_of(applied))?;
     let form = asked.form(&request, media_type.as_ref());
     if let Some(response) = not_modified(request.headers(), &header, form, applied)? {
@@ -153,7 +168,12 @@ pub(super) fn consistency(query: &Query<'_>) -> Result<Consistency, Problem> {
 ///
 /// # Errors
 /// 412 where it wants another one.
-fn not_modified(headers: &HeaderMap, entry: &Header, form: Form, applied: Option<Revision>) -> Result<Option<Response>, Problem> {
+fn not_modified(
+    headers: &HeaderMap,
+    entry: &Header,
+    form: Form,
+    applied: Option<Revision>,
+) -> Result<Option<Response>, Problem> {
     match conditions::of_read(headers, || headers::etag(entry, form), Some(entry.updated_at)) {
         Precondition::Holds => return Ok(None),
         Precondition::Failed => return Err(condition_failed(Some(entry))),
@@ -173,7 +193,12 @@ fn json(body: Body, entry: &Header, applied: Option<Revision>) -> Response {
 }
 
 /// The value itself. Whatever it is, no page that opens it runs it: a sandbox has an origin of its own.
-fn raw(body: Body, entry: &Header, media_type: Option<&MediaType>, applied: Option<Revision>) -> Response {
+fn raw(
+    body: Body,
+    entry: &Header,
+    media_type: Option<&MediaType>,
+    applied: Option<Revision>,
+) -> Response {
     let mut response = headers::kv(StatusCode::OK, body);
     let headers = response.headers_mut();
     headers::describe(headers, entry, Form::Raw);
@@ -193,13 +218,19 @@ fn raw(body: Body, entry: &Header, media_type: Option<&MediaType>, applied: Opti
 
 /// The media type of an answer. Scripts and styles go out as text: a page of this server would load them in spite of the sandbox.
 fn shown_as(media_type: Option<&MediaType>) -> HeaderValue {
-    let Some(media_type) = media_type else { return HeaderValue::from_static("application/octet-stream") };
+    let Some(media_type) = media_type else {
+        return HeaderValue::from_static("application/octet-stream");
+    };
     // In all of the text: behind a comma, a browser takes another type for the answer's.
     let text = media_type.as_str().to_ascii_lowercase();
-    if ["javascript", "ecmascript", "jscript", "livescript", "text/css"].iter().any(|name| text.contains(name)) {
+    if ["javascript", "ecmascript", "jscript", "livescript", "text/css"]
+        .iter()
+        .any(|name| text.contains(name))
+    {
         return HeaderValue::from_static("text/plain");
     }
-    HeaderValue::from_str(media_type.as_str()).unwrap_or(HeaderValue::from_static("application/octet-stream"))
+    HeaderValue::from_str(media_type.as_str())
+        .unwrap_or(HeaderValue::from_static("application/octet-stream"))
 }
 
 /// The key is absent.
@@ -210,6 +241,7 @@ pub(super) fn not_found() -> Problem {
 fn not_found_as_of(applied: Option<Revision>) -> Problem {
     match applied {
         None => not_found(),
-        Some(revision) => not_found().header(HeaderName::from_static("kv-applied-revision"), HeaderValue::from(revision.0)),
+        Some(revision) => not_found()
+            .header(HeaderName::from_static("kv-applied-revision"), HeaderValue::from(revision.0)),
     }
 }

@@ -62,15 +62,23 @@ pub(crate) async fn restore(api: &Api<'_>, request: Request) -> Result<Response,
         RestoreOutcome::Occupied(failed) => {
             let mut faults = Faults::default();
             for failed in failed {
-                let holds = failed.current.map_or_else(String::new, |header| format!(": the key holds revision {}", header.revision));
-                faults.push(format!("/items/{}/key", failed.index), format!("another entry is there{holds}"));
+                let holds = failed.current.map_or_else(String::new, |header| {
+                    format!(": the key holds revision {}", header.revision)
+                });
+                faults.push(
+                    format!("/items/{}/key", failed.index),
+                    format!("another entry is there{holds}"),
+                );
             }
             Err(Problem::with_faults(Kind::PreconditionFailed, faults))
         }
         RestoreOutcome::Ahead(positions) => {
             let mut faults = Faults::default();
             for at in positions {
-                faults.push(format!("/items/{at}/updated_at"), "it is more than an hour ahead of this server's clock; set the clock right");
+                faults.push(
+                    format!("/items/{at}/updated_at"),
+                    "it is more than an hour ahead of this server's clock; set the clock right",
+                );
             }
             Err(Problem::with_faults(Kind::BadItems, faults))
         }

@@ -30,10 +30,11 @@ use crate::{
 )]
 pub(crate) async fn schema(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
-    let yaml = ["application/yaml", "application/x-yaml", "text/yaml", "application/vnd.oai.openapi"]
-        .into_iter()
-        .filter_map(|name| name.split_once('/'))
-        .any(|(kind, subtype)| accept::prefers(request.headers(), kind, subtype));
+    let yaml =
+        ["application/yaml", "application/x-yaml", "text/yaml", "application/vnd.oai.openapi"]
+            .into_iter()
+            .filter_map(|name| name.split_once('/'))
+            .any(|(kind, subtype)| accept::prefers(request.headers(), kind, subtype));
     let mut response = if yaml {
         headers::plain(StatusCode::OK, "application/yaml", api.document.yaml.clone())
     } else {

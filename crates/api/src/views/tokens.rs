@@ -99,24 +99,45 @@ impl TokenBody {
     fn check(self) -> Result<NewToken, Problem> {
         let mut faults = Faults::default();
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-        if !(1..=NAME_CHARS_MAX).contains(&self.name.len()) || !self.name.bytes().all(is_name) || self.name == "-" {
+        if !(1..=NAME_CHARS_MAX).contains(&self.name.len())
+            || !self.name.bytes().all(is_name)
+            || self.name == "-"
+        {
             faults.push("/name", "a name has 1 to 64 letters, digits, hyphens and underscores");
         }
         let grants = match (self.grants, self.rights) {
-            (None, rights) => vec![Grant { rights: rights.unwrap_or_default(), prefixes: self.prefixes }.check("", &mut faults)],
-            (Some(grants), None) if self.prefixes.is_empty() && (1..=GRANTS_MAX).contains(&grants.len()) => {
-                grants.into_iter().enumerate().map(|(index, grant)| grant.check(&format!("/grants/{index}"), &mut faults)).collect()
+            (None, rights) => vec![
+                Grant { rights: rights.unwrap_or_default(), prefixes: self.prefixes }
+                    .check("", &mut faults),
+            ],
+            (Some(grants), None)
+                if self.prefixes.is_empty() && (1..=GRANTS_MAX).contains(&grants.len()) =>
+            {
+                grants
+                    .into_iter()
+                    .enumerate()
+                    .map(|(index, grant)| grant.check(&format!("/grants/{index}"), &mut faults))
+                    .collect()
             }
             (Some(_), _) => {
-                faults.push("/grants", format!("it has 1 to {GRANTS_MAX} grants, and comes in place of rights and prefixes"));
+                faults.push(
+                    "/grants",
+                    format!(
+                        "it has 1 to {GRANTS_MAX} grants, and comes in place of rights and prefixes"
+                    ),
+                );
                 Vec::new()
             }
         };
         if self.ttl.is_some_and(|seconds| !(1..=TTL_SECONDS_MAX).contains(&seconds)) {
-            faults.push("/ttl", format!("it is a whole number of seconds from 1 to {TTL_SECONDS_MAX}"));
+            faults.push(
+                "/ttl",
+                format!("it is a whole number of seconds from 1 to {TTL_SECONDS_MAX}"),
+            );
         }
         if self.requests_per_second.is_some_and(|rate| !(1..=RATE_MAX).contains(&rate)) {
-            faults.push("/requests_per_second", format!("it is a whole number from 1 to {RATE_MAX}"));
+            faults
+                .push("/requests_per_second", format!("it is a whole number from 1 to {RATE_MAX}"));
         }
         if faults.count() > 0 {
             return Err(Problem::with_faults(Kind::BadItems, faults));
@@ -146,7 +167,8 @@ impl TokenBody {
 )]
 pub(crate) async fn read_tokens(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
-    let tokens = api.service.tokens().await?.into_iter().map(|record| Token::of(record, None)).collect();
+    let tokens =
+        api.service.tokens().await?.into_iter().map(|record| Token::of(record, None)).collect();
     Ok(answer(StatusCode::OK, &Tokens { tokens }))
 }
 
@@ -207,7 +229,10 @@ pub(super) fn time(time: Timestamp) -> String {
 }
 
 /// A body that is one small document.
-pub(super) async fn document<T: for<'de> Deserialize<'de>>(api: &Api<'_>, request: Request) -> Result<T, Problem> {
+pub(super) async fn document<T: for<'de> Deserialize<'de>>(
+    api: &Api<'_>,
+    request: Request,
+) -> Result<T, Problem> {
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
     expect_json(&parts.headers)?;

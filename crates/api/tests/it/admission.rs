@@ -3,7 +3,10 @@
 use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
 use kvstore_embedded::open_memory_within;
-use kvstore_service::{Budget, Caller, CallerCache, Demand, Grant, Limits, NewToken, Reason, Right, Service, ServiceError};
+use kvstore_service::{
+    Budget, Caller, CallerCache, Demand, Grant, Limits, NewToken, Reason, Right, Service,
+    ServiceError,
+};
 use kvstore_storage::ManualClock;
 use tokio::io::AsyncWriteExt;
 use tokio_util::sync::CancellationToken;
@@ -21,8 +24,14 @@ async fn service(rate: u32) -> (Service, Arc<Caller>, String) {
     service.known_tokens().set_own("own");
     let own = service.known_tokens().caller(Some(b"own")).unwrap();
     let grants = vec![Grant { rights: vec![Right::Read], prefixes: Vec::new() }];
-    let token = NewToken { name: "a".into(), grants, ttl_seconds: None, requests_per_second: NonZeroU32::new(rate) };
-    let (_, secret) = service.enter(&own, Demand::Control).unwrap().create_token(token).await.unwrap();
+    let token = NewToken {
+        name: "a".into(),
+        grants,
+        ttl_seconds: None,
+        requests_per_second: NonZeroU32::new(rate),
+    };
+    let (_, secret) =
+        service.enter(&own, Demand::Control).unwrap().create_token(token).await.unwrap();
     (service, own, secret)
 }
 
@@ -38,7 +47,10 @@ fn reason<T>(entered: Result<T, ServiceError>) -> Option<Reason> {
 async fn a_session_holds_its_place_and_its_memory_and_a_refusal_takes_nothing() {
     let (service, own, secret) = service(1).await;
     let limited = service.known_tokens().caller(Some(secret.as_bytes())).unwrap();
-    assert_eq!(reason(service.enter(&limited, Demand::Entries { bytes: 2 << 20 })), Some(Reason::MemoryFull));
+    assert_eq!(
+        reason(service.enter(&limited, Demand::Entries { bytes: 2 << 20 })),
+        Some(Reason::MemoryFull)
+    );
     let session = service.enter(&own, Demand::Entries { bytes: 1_000 }).unwrap();
     let more = session.reserve(24).unwrap();
     assert_eq!(service.budget().used(), 1_024);
@@ -56,7 +68,9 @@ async fn a_session_holds_its_place_and_its_memory_and_a_refusal_takes_nothing() 
 async fn a_run_enters_once_and_as_far_as_the_rate_goes() {
     let (service, own, secret) = service(5).await;
     let limited = service.known_tokens().caller(Some(secret.as_bytes())).unwrap();
-    let admitted = |caller, commands| service.enter_run(caller, commands, NO_MEMORY).map(|(_, admitted)| admitted);
+    let admitted = |caller, commands| {
+        service.enter_run(caller, commands, NO_MEMORY).map(|(_, admitted)| admitted)
+    };
     assert_eq!(admitted(&own, 1_000).unwrap(), 1_000);
     assert_eq!(admitted(&limited, 3).unwrap(), 3);
     // The rate fills up meanwhile.
@@ -76,7 +90,11 @@ async fn a_revoked_token_gets_no_session() {
 
 /// A server that admits one request, and a connection that has sent this one, which waits for the store until the token is cancelled.
 async fn waiting(sent: &[u8]) -> (Server, Connection, CancellationToken) {
-    let server = Server::with(Setup { limits: Limits { requests_max: 1, ..Limits::default() }, ..Setup::default() }).await;
+    let server = Server::with(Setup {
+        limits: Limits { requests_max: 1, ..Limits::default() },
+        ..Setup::default()
+    })
+    .await;
     let go_on = CancellationToken::new();
     server.store.set(Mode::Waits(go_on.clone()));
     let mut connection = server.connect().await;
@@ -99,7 +117,13 @@ async fn until_status(server: &Server, path: &str, status: u16) {
 async fn a_client_that_hung_up_does_not_keep_its_admission() {
     let put = request("PUT", A, &[("Content-Type", "application/json")], br#"{"value":"x"}"#);
     let pipeline = request("GET", A, &[], b"").repeat(3);
-    for sent in [request("GET", A, &[], b""), put, request("DELETE", A, &[], b""), pipeline, request("GET", A, &[("TE", "")], b"")] {
+    for sent in [
+        request("GET", A, &[], b""),
+        put,
+        request("DELETE", A, &[], b""),
+        pipeline,
+        request("GET", A, &[("TE", "")], b""),
+    ] {
         let (server, connection, _never) = waiting(&sent).await;
         server.store.set(Mode::Works);
         drop(connection);
@@ -129,7 +153,9 @@ async fn requests_that_come_behind_a_slow_one_are_not_lost() {
 async fn a_client_that_closes_its_sending_side_gets_a_quick_answer() {
     let server = Server::start().await;
     let mut connection = server.connect().await;
-    connection.send(&request("PUT", A, &[("Content-Type", "application/json")], br#"{"value":"x"}"#)).await;
+    connection
+        .send(&request("PUT", A, &[("Content-Type", "application/json")], br#"{"value":"x"}"#))
+        .await;
     connection.stream.shutdown().await.unwrap();
     assert_eq!(connection.answer("PUT").await.status, 201);
 }

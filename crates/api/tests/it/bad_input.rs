@@ -37,7 +37,11 @@ async fn bad_keys_are_refused_by_every_method() {
             let answer = server.call(method, &format!("/kv-store/v1/kv/{key}"), &[], b"").await;
             assert_eq!(answer.status, 400, "{method} {key}: {}", answer.text());
             if method != "HEAD" {
-                let slug = if key.starts_with("?key=%zz") || key.starts_with("?key=%ff") { "bad-query" } else { "bad-key" };
+                let slug = if key.starts_with("?key=%zz") || key.starts_with("?key=%ff") {
+                    "bad-query"
+                } else {
+                    "bad-key"
+                };
                 answer.problem(400, slug);
             }
         }
@@ -100,10 +104,14 @@ async fn bad_json_is_refused_with_line_and_column() {
         }
         assert!(detail.len() < 400, "{shown}: the detail does not echo the body");
     }
-    let answer = server.call("PUT", A, &[("Content-Type", "application/json")], b"{\"value\":\n \"\xff\"}").await;
+    let answer = server
+        .call("PUT", A, &[("Content-Type", "application/json")], b"{\"value\":\n \"\xff\"}")
+        .await;
     let problem = answer.problem(400, "bad-json");
     assert!(problem["detail"].as_str().unwrap().contains("line 2 column 3"), "{problem}");
-    let many = server.put_json(A, &json!({"value": 1, "ttl": "x", "encoding": 5, "b": 1, "c": 2}).to_string()).await;
+    let many = server
+        .put_json(A, &json!({"value": 1, "ttl": "x", "encoding": 5, "b": 1, "c": 2}).to_string())
+        .await;
     many.problem(400, "bad-body");
     assert_eq!(many.pointers().len(), 4, "{}", many.text());
     assert_eq!(server.everything().await, before);
@@ -140,11 +148,21 @@ async fn bad_parameters_of_one_key_are_refused() {
     for key in ["", " ", "a b", "é", &"x".repeat(256)] {
         server.call("PUT", A, &[("Idempotency-Key", key)], b"x").await.problem(400, "bad-request");
     }
-    server.call("PUT", A, &[("Idempotency-Key", "a"), ("Idempotency-Key", "a")], b"x").await.problem(400, "bad-request");
-    server.call("PUT", A, &[("Content-Range", "bytes 0-0/2")], b"x").await.problem(400, "bad-request");
+    server
+        .call("PUT", A, &[("Idempotency-Key", "a"), ("Idempotency-Key", "a")], b"x")
+        .await
+        .problem(400, "bad-request");
+    server
+        .call("PUT", A, &[("Content-Range", "bytes 0-0/2")], b"x")
+        .await
+        .problem(400, "bad-request");
     let coded = server.call("PUT", A, &[("Content-Encoding", "gzip")], b"x").await;
     coded.problem(415, "unsupported-media-type");
-    assert_eq!(coded.header("accept-encoding"), Some("identity"), "what to send in place of it (RFC 9110, 15.5.16)");
+    assert_eq!(
+        coded.header("accept-encoding"),
+        Some("identity"),
+        "what to send in place of it (RFC 9110, 15.5.16)"
+    );
     assert_eq!(server.everything().await, before);
 }
 
@@ -186,16 +204,23 @@ async fn bodies_over_the_limits_are_refused_by_name() {
     let limits = Limits { value_bytes_max: 1_000, body_bytes_max: 5_000, ..Limits::default() };
     let server = Server::with(Setup { limits, ..Setup::default() }).await;
     let chunked = |path: &str, media: &str, size: usize| {
-        let head =
-            format!("PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: {media}\r\nTransfer-Encoding: chunked\r\n\r\n{size:x}\r\n");
+        let head = format!(
+            "PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: {media}\r\nTransfer-Encoding: chunked\r\n\r\n{size:x}\r\n"
+        );
         [head.as_bytes(), &vec![b'x'; size], b"\r\n0\r\n\r\n"].concat()
     };
     let over = vec![b'x'; 1_001];
     for (answer, name) in [
         (server.call("PUT", A, &[], &over).await, "max_value_bytes"),
         (server.raw(&chunked(A, "text/plain", 1_001)).await, "max_value_bytes"),
-        (server.put_json(A, &json!({"value": "x".repeat(1_001)}).to_string()).await, "max_value_bytes"),
-        (server.put_json(A, &json!({"value": "x".repeat(5_000)}).to_string()).await, "max_body_bytes"),
+        (
+            server.put_json(A, &json!({"value": "x".repeat(1_001)}).to_string()).await,
+            "max_value_bytes",
+        ),
+        (
+            server.put_json(A, &json!({"value": "x".repeat(5_000)}).to_string()).await,
+            "max_body_bytes",
+        ),
         (server.raw(&chunked(A, "application/json", 5_001)).await, "max_body_bytes"),
         (server.post_json("/kv-store/v1/kv/batch/", &" ".repeat(5_001)).await, "max_body_bytes"),
         (server.post_json("/kv-store/v1/read/", &" ".repeat(5_001)).await, "max_body_bytes"),
@@ -203,7 +228,9 @@ async fn bodies_over_the_limits_are_refused_by_name() {
         answer.problem(413, "too-large");
         assert!(answer.text().contains(name), "{name} in {}", answer.text());
     }
-    let batch = json!({"items": [{"key": "b", "value": "1"}, {"key": "c", "value": "x".repeat(1_001)}]}).to_string();
+    let batch =
+        json!({"items": [{"key": "b", "value": "1"}, {"key": "c", "value": "x".repeat(1_001)}]})
+            .to_string();
     let answer = server.post_json("/kv-store/v1/kv/batch/", &batch).await;
     answer.problem(413, "too-large");
     assert_eq!(answer.pointers(), ["/items/1/value"]);

@@ -15,9 +15,15 @@ async fn a_batch_stores_all_its_items_in_order() {
         {"key": "c", "value": "", "if_none_match": "*"},
     ]});
     let answer = server.post_json(BATCH, &body.to_string()).await;
-    assert_eq!((answer.status, answer.header("cache-control")), (200, Some("no-store")), "{}", answer.text());
+    assert_eq!(
+        (answer.status, answer.header("cache-control")),
+        (200, Some("no-store")),
+        "{}",
+        answer.text()
+    );
     let entries = answer.json();
-    let keys: Vec<_> = entries.as_array().unwrap().iter().map(|entry| entry["key"].as_str().unwrap()).collect();
+    let keys: Vec<_> =
+        entries.as_array().unwrap().iter().map(|entry| entry["key"].as_str().unwrap()).collect();
     assert_eq!(keys, ["b", "a", "c"]);
     assert_eq!(entries[0]["expires_at"], "2026-11-22T21:00:10.000000Z");
     assert_eq!(entries[1]["encoding"], "base64");
@@ -32,7 +38,12 @@ async fn a_batch_stores_all_its_items_in_order() {
                 body.to_string().replace("if_none_match", "if_match").as_bytes(),
             )
             .await;
-        assert_eq!(minimal.json()["count"], 3, "a body of no media type is taken as JSON: {}", minimal.text());
+        assert_eq!(
+            minimal.json()["count"],
+            3,
+            "a body of no media type is taken as JSON: {}",
+            minimal.text()
+        );
         assert!(minimal.json()["revision"].is_u64());
         assert_eq!(minimal.header("preference-applied"), Some("return=minimal"));
     }
@@ -48,8 +59,10 @@ async fn conditions_of_items_are_numbers_or_etags() {
         |revision| json!(format!("\"{revision}-raw\"")),
         |_| json!("*"),
     ] {
-        let revision = server.put("/kv-store/v1/kv/a/", "x").await.json()["revision"].as_u64().unwrap();
-        let body = json!({"items": [{"key": "a", "value": "y", "if_match": form(revision)}]}).to_string();
+        let revision =
+            server.put("/kv-store/v1/kv/a/", "x").await.json()["revision"].as_u64().unwrap();
+        let body =
+            json!({"items": [{"key": "a", "value": "y", "if_match": form(revision)}]}).to_string();
         assert_eq!(server.post_json(BATCH, &body).await.status, 200, "{body}");
     }
     let before = server.everything().await;
@@ -63,7 +76,13 @@ async fn conditions_of_items_are_numbers_or_etags() {
     answer.problem(412, "precondition-failed");
     assert_eq!(answer.pointers(), ["/items/1", "/items/2"]);
     let details = answer.json()["errors"].clone();
-    assert!(details[0]["detail"].as_str().unwrap().contains(&before["results"][0]["revision"].to_string()), "{details}");
+    assert!(
+        details[0]["detail"]
+            .as_str()
+            .unwrap()
+            .contains(&before["results"][0]["revision"].to_string()),
+        "{details}"
+    );
     assert_eq!(server.everything().await, before);
 }
 
@@ -134,9 +153,17 @@ async fn every_fault_of_a_batch_is_reported_and_nothing_is_written() {
     let mut wanted: Vec<_> = wanted.into();
     wanted.sort_unstable();
     assert_eq!(found, wanted, "{problem:#}");
-    let duplicate = problem["errors"].as_array().unwrap().iter().find(|fault| fault["pointer"] == "/items/17/key").unwrap();
+    let duplicate = problem["errors"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|fault| fault["pointer"] == "/items/17/key")
+        .unwrap();
     let detail = duplicate["detail"].as_str().unwrap();
-    assert!(detail.contains("\"ok\"") && detail.contains("/items/0"), "the key and both positions are named: {detail}");
+    assert!(
+        detail.contains("\"ok\"") && detail.contains("/items/0"),
+        "the key and both positions are named: {detail}"
+    );
     assert_eq!(server.everything().await, before);
 }
 
@@ -173,16 +200,41 @@ async fn sizes_of_a_batch_are_bounded() {
 async fn a_batch_takes_no_condition_headers_and_no_other_media_type() {
     let server = Server::start().await;
     let body = br#"{"items": [{"key": "a", "value": "1"}]}"#;
-    for name in ["If-Match", "If-None-Match", "If-Modified-Since", "If-Unmodified-Since", "If-Range", "If-X"] {
-        server.call("POST", BATCH, &[(name, "*"), ("Content-Type", "application/json")], body).await.problem(400, "bad-condition");
+    for name in [
+        "If-Match",
+        "If-None-Match",
+        "If-Modified-Since",
+        "If-Unmodified-Since",
+        "If-Range",
+        "If-X",
+    ] {
+        server
+            .call("POST", BATCH, &[(name, "*"), ("Content-Type", "application/json")], body)
+            .await
+            .problem(400, "bad-condition");
     }
     for media in ["text/plain", "application/octet-stream", "application/xml"] {
-        server.call("POST", BATCH, &[("Content-Type", media)], body).await.problem(415, "unsupported-media-type");
+        server
+            .call("POST", BATCH, &[("Content-Type", media)], body)
+            .await
+            .problem(415, "unsupported-media-type");
     }
-    server.call("POST", BATCH, &[("Content-Encoding", "gzip")], body).await.problem(415, "unsupported-media-type");
-    server.post_json("/kv-store/v1/kv/batch/?limit=1", r#"{"items": []}"#).await.problem(400, "bad-query");
+    server
+        .call("POST", BATCH, &[("Content-Encoding", "gzip")], body)
+        .await
+        .problem(415, "unsupported-media-type");
+    server
+        .post_json("/kv-store/v1/kv/batch/?limit=1", r#"{"items": []}"#)
+        .await
+        .problem(400, "bad-query");
     assert_eq!(server.everything().await["count"], 0);
-    assert_eq!(server.call("POST", BATCH, &[("Content-Type", "application/x-www-form-urlencoded")], body).await.status, 200);
+    assert_eq!(
+        server
+            .call("POST", BATCH, &[("Content-Type", "application/x-www-form-urlencoded")], body)
+            .await
+            .status,
+        200
+    );
 }
 
 #[tokio::test]
@@ -196,10 +248,16 @@ async fn a_batch_puts_deletes_and_checks() {
             { "key": "lock", "check": true, "if_match": revision },
         ] })
     };
-    let done = server.post_json("/kv-store/v1/kv/batch/", &batch(&lock["revision"]).to_string()).await.json();
+    let done = server
+        .post_json("/kv-store/v1/kv/batch/", &batch(&lock["revision"]).to_string())
+        .await
+        .json();
     assert_eq!(done[0]["value"], json!({ "a": 1 }), "{done}");
-    let others =
-        [json!({ "key": "old", "deleted": true }), json!({ "key": "none", "deleted": false }), json!({ "key": "lock", "checked": true })];
+    let others = [
+        json!({ "key": "old", "deleted": true }),
+        json!({ "key": "none", "deleted": false }),
+        json!({ "key": "lock", "checked": true }),
+    ];
     assert_eq!(done.as_array().unwrap()[1..], others);
     assert_eq!(server.get("/kv-store/v1/kv/lock/").await.json(), lock, "a check changes nothing");
     let refused = server.post_json("/kv-store/v1/kv/batch/", &batch(&json!(1)).to_string()).await;
@@ -208,7 +266,10 @@ async fn a_batch_puts_deletes_and_checks() {
 
     let idle = r#"{"items": [{"key": "none", "delete": true}]}"#;
     let headers = [("Content-Type", "application/json"), ("Prefer", "return=minimal")];
-    assert_eq!(server.call("POST", "/kv-store/v1/kv/batch/", &headers, idle.as_bytes()).await.json(), json!({ "count": 1 }));
+    assert_eq!(
+        server.call("POST", "/kv-store/v1/kv/batch/", &headers, idle.as_bytes()).await.json(),
+        json!({ "count": 1 })
+    );
 }
 
 #[tokio::test]
@@ -221,9 +282,13 @@ async fn an_item_is_one_of_a_value_a_delete_and_a_check() {
         (r#"{"key": "a", "delete": true, "check": true, "if_match": "*"}"#, "/items/0"),
         (r#"{"key": "a", "check": true}"#, "/items/0/check"),
         (r#"{"key": "a", "delete": true, "ttl": 5}"#, "/items/0/ttl"),
-        (r#"{"key": "a", "check": true, "if_match": "*", "encoding": "base64"}"#, "/items/0/encoding"),
+        (
+            r#"{"key": "a", "check": true, "if_match": "*", "encoding": "base64"}"#,
+            "/items/0/encoding",
+        ),
     ] {
-        let refused = server.post_json("/kv-store/v1/kv/batch/", &format!(r#"{{"items": [{item}]}}"#)).await;
+        let refused =
+            server.post_json("/kv-store/v1/kv/batch/", &format!(r#"{{"items": [{item}]}}"#)).await;
         refused.problem(400, "bad-body");
         assert_eq!(refused.pointers(), [pointer], "{item}");
     }
@@ -231,7 +296,13 @@ async fn an_item_is_one_of_a_value_a_delete_and_a_check() {
     let unset = r#"{"items": [{"key": "b", "value": "1", "delete": false, "check": false}]}"#;
     assert_eq!(server.post_json("/kv-store/v1/kv/batch/", unset).await.status, 200);
     // JSON's null is a value, never a delete.
-    assert_eq!(server.post_json("/kv-store/v1/kv/batch/", r#"{"items": [{"key": "a", "value": null}]}"#).await.status, 200);
+    assert_eq!(
+        server
+            .post_json("/kv-store/v1/kv/batch/", r#"{"items": [{"key": "a", "value": null}]}"#)
+            .await
+            .status,
+        200
+    );
     assert!(server.get("/kv-store/v1/kv/a/").await.json()["value"].is_null());
 }
 
@@ -266,10 +337,21 @@ async fn a_batch_counts_and_merges_all_or_nothing() {
     assert!(done.text().contains(r#""value":{"sum":1.10,"state":"paid"}"#), "{}", done.text());
     let done = done.json();
     assert_eq!((&done[0]["value"], &done[2]["value"]), (&json!("8"), &json!(1)));
-    assert!(done[1]["expires_at"].is_string() && done[1]["expires_at"] == done[2]["expires_at"], "{done}");
+    assert!(
+        done[1]["expires_at"].is_string() && done[1]["expires_at"] == done[2]["expires_at"],
+        "{done}"
+    );
     let again = server.call("POST", BATCH, &once, items.as_bytes()).await.json();
-    assert_eq!((&again[0], again[1].get("value"), &again[2]), (&done[0], None, &done[2]), "a repeat has the numbers");
-    assert_eq!(server.get("/kv-store/v1/kv/stock/").await.json()["value"], "8", "it was counted once");
+    assert_eq!(
+        (&again[0], again[1].get("value"), &again[2]),
+        (&done[0], None, &done[2]),
+        "a repeat has the numbers"
+    );
+    assert_eq!(
+        server.get("/kv-store/v1/kv/stock/").await.json()["value"],
+        "8",
+        "it was counted once"
+    );
 }
 
 #[tokio::test]

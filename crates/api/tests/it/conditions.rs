@@ -19,7 +19,11 @@ async fn if_match_lets_only_the_named_revision_be_replaced() {
     assert_eq!(late.header("etag"), second.header("etag"), "the answer names the current revision");
     let raw = server.get("/kv-store/v1/kv/a/?raw=true").await.header("etag").unwrap().to_owned();
     assert!(raw.ends_with("-raw\""));
-    assert_eq!(server.call("PUT", A, &[("If-Match", &raw)], b"4").await.status, 200, "the raw form's ETag counts too");
+    assert_eq!(
+        server.call("PUT", A, &[("If-Match", &raw)], b"4").await.status,
+        200,
+        "the raw form's ETag counts too"
+    );
     assert_eq!(server.call("PUT", A, &[("If-Match", "*")], b"5").await.status, 200);
     server.call("DELETE", A, &[("If-Match", &tag)], b"").await.problem(412, "precondition-failed");
     assert_eq!(server.get(A).await.json()["value"], "5");
@@ -63,7 +67,11 @@ async fn conditions_that_cannot_be_held_are_refused_and_nothing_changes() {
     }
     assert_eq!(server.everything().await, before);
     let ignored = [("If-Modified-Since", "Sun, 22 Nov 2026 21:00:00 GMT"), ("If-Range", "x")];
-    assert_eq!(server.call("PUT", A, &ignored, b"x").await.status, 200, "these are conditions of reads");
+    assert_eq!(
+        server.call("PUT", A, &ignored, b"x").await.status,
+        200,
+        "these are conditions of reads"
+    );
 }
 
 #[tokio::test]
@@ -73,15 +81,27 @@ async fn a_reader_that_has_the_state_gets_304() {
     for sent in [tag.clone(), format!("W/{tag}"), format!("\"0\", {tag}"), "*".to_owned()] {
         for method in ["GET", "HEAD"] {
             let answer = server.call(method, A, &[("If-None-Match", &sent)], b"").await;
-            assert_eq!((answer.status, answer.header("etag")), (304, Some(&*tag)), "{method} If-None-Match: {sent}");
-            assert_eq!((answer.header("vary"), answer.header("cache-control")), (Some("Accept"), Some("no-cache")));
+            assert_eq!(
+                (answer.status, answer.header("etag")),
+                (304, Some(&*tag)),
+                "{method} If-None-Match: {sent}"
+            );
+            assert_eq!(
+                (answer.header("vary"), answer.header("cache-control")),
+                (Some("Accept"), Some("no-cache"))
+            );
             assert_eq!(answer.header("content-length"), None);
         }
     }
     for sent in ["\"0\"", "\"x\"", "nonsense"] {
-        assert_eq!(server.call("GET", A, &[("If-None-Match", sent)], b"").await.status, 200, "If-None-Match: {sent}");
+        assert_eq!(
+            server.call("GET", A, &[("If-None-Match", sent)], b"").await.status,
+            200,
+            "If-None-Match: {sent}"
+        );
     }
-    let raw = server.call("GET", "/kv-store/v1/kv/a/?raw=true", &[("If-None-Match", &tag)], b"").await;
+    let raw =
+        server.call("GET", "/kv-store/v1/kv/a/?raw=true", &[("If-None-Match", &tag)], b"").await;
     assert_eq!(raw.status, 200, "the bytes have an ETag of their own");
 }
 
@@ -89,15 +109,24 @@ async fn a_reader_that_has_the_state_gets_304() {
 #[tokio::test]
 async fn a_write_holds_if_unmodified_since() {
     let server = Server::start().await;
-    let [before, then] = ["Sun, 22 Nov 2026 20:59:59 GMT", "Sun, 22 Nov 2026 21:00:00 GMT"].map(|date| [("If-Unmodified-Since", date)]);
-    assert_eq!(server.call("PUT", A, &before, b"1").await.status, 201, "an absent key was not modified");
+    let [before, then] = ["Sun, 22 Nov 2026 20:59:59 GMT", "Sun, 22 Nov 2026 21:00:00 GMT"]
+        .map(|date| [("If-Unmodified-Since", date)]);
+    assert_eq!(
+        server.call("PUT", A, &before, b"1").await.status,
+        201,
+        "an absent key was not modified"
+    );
     assert_eq!(server.get(&format!("{A}?raw=true")).await.header("last-modified"), Some(then[0].1));
     let merge = [before[0], ("Content-Type", "application/merge-patch+json")];
     for (method, headers) in [("PUT", &before[..]), ("DELETE", &before), ("PATCH", &merge)] {
         server.call(method, A, headers, b"{}").await.problem(412, "precondition-failed");
     }
     let beside_a_tag = [before[0], ("If-Match", "*")];
-    assert_eq!(server.call("PUT", A, &beside_a_tag, b"2").await.status, 200, "an ETag goes before a date");
+    assert_eq!(
+        server.call("PUT", A, &beside_a_tag, b"2").await.status,
+        200,
+        "an ETag goes before a date"
+    );
     assert_eq!(server.call("PUT", A, &then, b"3").await.status, 200);
     assert_eq!(server.call("DELETE", A, &then, b"").await.status, 204);
 }
@@ -112,10 +141,25 @@ async fn etags_that_a_proxy_changed_name_the_same_state() {
             let raw = server.get(&format!("{A}?raw=true")).await;
             assert_eq!(raw.header("kv-revision"), Some(&*revision), "it has no quotes to change");
             let sent = changed.replace('N', &format!("{revision}{form}"));
-            assert_eq!(server.call("GET", &path, &[("If-None-Match", &sent)], b"").await.status, 304, "{path} If-None-Match: {sent}");
-            assert_eq!(server.call("GET", &path, &[("If-Match", &sent)], b"").await.status, 200, "{path} If-Match: {sent}");
-            assert_eq!(server.call("PUT", A, &[("If-Match", &sent)], b"y").await.status, 200, "If-Match: {sent}");
-            server.call("PUT", A, &[("If-Match", &sent)], b"z").await.problem(412, "precondition-failed");
+            assert_eq!(
+                server.call("GET", &path, &[("If-None-Match", &sent)], b"").await.status,
+                304,
+                "{path} If-None-Match: {sent}"
+            );
+            assert_eq!(
+                server.call("GET", &path, &[("If-Match", &sent)], b"").await.status,
+                200,
+                "{path} If-Match: {sent}"
+            );
+            assert_eq!(
+                server.call("PUT", A, &[("If-Match", &sent)], b"y").await.status,
+                200,
+                "If-Match: {sent}"
+            );
+            server
+                .call("PUT", A, &[("If-Match", &sent)], b"z")
+                .await
+                .problem(412, "precondition-failed");
         }
     }
 }
@@ -144,7 +188,11 @@ async fn reads_evaluate_all_conditions_in_their_order() {
     ];
     for (headers, status) in table {
         for method in ["GET", "HEAD"] {
-            assert_eq!(server.call(method, A, headers, b"").await.status, status, "{method} {headers:?}");
+            assert_eq!(
+                server.call(method, A, headers, b"").await.status,
+                status,
+                "{method} {headers:?}"
+            );
         }
     }
     let absent = server.call("GET", "/kv-store/v1/kv/none/", &[("If-Match", "*")], b"").await;

@@ -25,19 +25,36 @@ async fn each_failure_has_its_status_and_outcome() {
     ] {
         server.store.set(Mode::Fails(error.clone()));
         let batch = br#"{"items": [{"key": "a", "value": "1"}]}"#;
-        for (method, path, body) in [("PUT", A, &b"x"[..]), ("DELETE", A, b""), ("POST", "/kv-store/v1/kv/batch/", batch)] {
+        for (method, path, body) in
+            [("PUT", A, &b"x"[..]), ("DELETE", A, b""), ("POST", "/kv-store/v1/kv/batch/", batch)]
+        {
             let answer = server.call(method, path, &[], body).await;
             let problem = answer.problem(status, slug);
             assert_eq!(problem["outcome"], outcome, "{method} with {error:?}");
-            let reason = if let StoreError::Refused(refusal) | StoreError::Unknown(refusal) = &error { Some(refusal.reason) } else { None };
-            assert_eq!(problem["reason"].as_str(), reason.map(Reason::word), "{method} with {error:?}");
-            assert_eq!(answer.header("retry-after").is_some(), status == 503, "{method} with {error:?}");
+            let reason = if let StoreError::Refused(refusal) | StoreError::Unknown(refusal) = &error
+            {
+                Some(refusal.reason)
+            } else {
+                None
+            };
+            assert_eq!(
+                problem["reason"].as_str(),
+                reason.map(Reason::word),
+                "{method} with {error:?}"
+            );
+            assert_eq!(
+                answer.header("retry-after").is_some(),
+                status == 503,
+                "{method} with {error:?}"
+            );
             assert!(!answer.text().contains("secret"), "the cause is not sent: {problem}");
             assert_eq!(answer.header("x-request-id"), problem["request_id"].as_str());
         }
-        for (method, path, body) in
-            [("GET", A, &b""[..]), ("GET", "/kv-store/v1/kv/", b""), ("POST", "/kv-store/v1/read/", br#"{"keys": ["a"]}"#)]
-        {
+        for (method, path, body) in [
+            ("GET", A, &b""[..]),
+            ("GET", "/kv-store/v1/kv/", b""),
+            ("POST", "/kv-store/v1/read/", br#"{"keys": ["a"]}"#),
+        ] {
             let problem = server.call(method, path, &[], body).await.problem(status, slug);
             assert!(problem.get("outcome").is_none(), "a read has no outcome: {problem}");
         }

@@ -37,11 +37,19 @@ fn line() -> impl Strategy<Value = String> {
         1 => select(vec!["", "%zz/", "%00/", "a//", "../a/", "a/?raw=true", "?key=a", "a/?x=1", "a b/", "\u{e9}/", "batch/", "%2F/", "#/"]),
     ];
     let version = prop_oneof![12 => Just("HTTP/1.1"), 1 => select(vec!["HTTP/1.0", "HTTP/1.2", "HTTP/2.0", "http/1.1", ""])];
-    (method, key, version).prop_map(|(method, key, version)| format!("{method} /kv-store/v1/kv/{key} {version}"))
+    (method, key, version)
+        .prop_map(|(method, key, version)| format!("{method} /kv-store/v1/kv/{key} {version}"))
 }
 
 fn host() -> impl Strategy<Value = String> {
-    let odd = select(vec!["", "Host: evil.example\r\n", "Host: x\r\nHost: x\r\n", "Host:\r\n", "Host : x\r\n", "host: [::1]:80\r\n"]);
+    let odd = select(vec![
+        "",
+        "Host: evil.example\r\n",
+        "Host: x\r\nHost: x\r\n",
+        "Host:\r\n",
+        "Host : x\r\n",
+        "host: [::1]:80\r\n",
+    ]);
     prop_oneof![15 => Just("Host: localhost\r\n".to_owned()), 1 => odd.prop_map(str::to_owned)]
 }
 
@@ -108,7 +116,11 @@ fn body() -> impl Strategy<Value = (String, String)> {
         r#"{"value""#,
         "5",
     ]);
-    let typed = |kind: &'static str| move |body: String| (format!("Content-Type: {kind}\r\nContent-Length: {}\r\n", body.len()), body);
+    let typed = |kind: &'static str| {
+        move |body: String| {
+            (format!("Content-Type: {kind}\r\nContent-Length: {}\r\n", body.len()), body)
+        }
+    };
     prop_oneof![
         8 => json.prop_map(str::to_owned).prop_map(typed("application/json")),
         2 => select(vec![0, 1, 3_000, 4_090, 5_000]).prop_map(|length| "x".repeat(length)).prop_map(typed("text/plain")),
@@ -118,28 +130,44 @@ fn body() -> impl Strategy<Value = (String, String)> {
 
 fn sent() -> impl Strategy<Value = Sent> {
     let fields = prop_oneof![8 => vec(ordinary(), 0..3), 1 => vec(framing(), 1..3)];
-    (line(), host(), fields, body(), any::<bool>()).prop_map(|(line, host, fields, (described, body), is_first)| {
-        let has_body = !line.starts_with("GET") && !line.starts_with("HEAD");
-        let (described, body) = if has_body { (described, body) } else { Default::default() };
-        let fields = if is_first { [vec![host, described], fields].concat() } else { [fields, vec![host, described]].concat() };
-        Sent { line, fields, body }
-    })
+    (line(), host(), fields, body(), any::<bool>()).prop_map(
+        |(line, host, fields, (described, body), is_first)| {
+            let has_body = !line.starts_with("GET") && !line.starts_with("HEAD");
+            let (described, body) = if has_body { (described, body) } else { Default::default() };
+            let fields = if is_first {
+                [vec![host, described], fields].concat()
+            } else {
+                [fields, vec![host, described]].concat()
+            };
+            Sent { line, fields, body }
+        },
+    )
 }
 
 fn mode() -> impl Strategy<Value = Option<StoreError>> {
-    let errors = vec![Reason::NoLeader.into(), Reason::WriteStalled.outcome_unknown("lost"), StoreError::Read("away".into())];
+    let errors = vec![
+        Reason::NoLeader.into(),
+        Reason::WriteStalled.outcome_unknown("lost"),
+        StoreError::Read("away".into()),
+    ];
     prop_oneof![8 => Just(None), 1 => select(errors).prop_map(Some)]
 }
 
 /// All that a server says to some requests, less what differs from one moment to the next, and what it holds then.
-async fn answers(requests: &[Sent], more: &str, pieces: &[usize], mode: Option<&StoreError>) -> (Vec<String>, Value) {
+async fn answers(
+    requests: &[Sent],
+    more: &str,
+    pieces: &[usize],
+    mode: Option<&StoreError>,
+) -> (Vec<String>, Value) {
     let times = Duration::from_millis(100);
     let api = ApiOptions { body_idle_timeout: times, body_timeout: times, ..ApiOptions::default() };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
     server.put_json("/kv-store/v1/kv/a/", r#"{"value":"first"}"#).await;
     server.store.set(mode.map_or(Mode::Works, |error| Mode::Fails(error.clone())));
     let last = "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    let text = requests.iter().map(|sent| sent.text(more)).chain([last.to_owned()]).collect::<String>();
+    let text =
+        requests.iter().map(|sent| sent.text(more)).chain([last.to_owned()]).collect::<String>();
     let mut connection = server.connect().await;
     let (mut rest, mut at) = (text.as_bytes(), 0);
     while !rest.is_empty() {
@@ -156,12 +184,19 @@ async fn answers(requests: &[Sent], more: &str, pieces: &[usize], mode: Option<&
 
 /// An answer without its date, and without an id that the server has made.
 fn lasting(answer: &str) -> String {
-    let id = answer.split("\r\n").find_map(|line| line.strip_prefix("x-request-id: ")).filter(|id| *id != "mine");
+    let id = answer
+        .split("\r\n")
+        .find_map(|line| line.strip_prefix("x-request-id: "))
+        .filter(|id| *id != "mine");
     let lines =
-        answer.split("\r\n").filter(|line| !line.starts_with("date: ")).map(|line| match (line.strip_prefix("content-length: "), id) {
-            (Some(length), Some(id)) => format!("content-length: {}", length.parse::<usize>().unwrap() - id.len()),
-            (_, Some(id)) => line.replace(id, ""),
-            (_, None) => line.to_owned(),
+        answer.split("\r\n").filter(|line| !line.starts_with("date: ")).map(|line| {
+            match (line.strip_prefix("content-length: "), id) {
+                (Some(length), Some(id)) => {
+                    format!("content-length: {}", length.parse::<usize>().unwrap() - id.len())
+                }
+                (_, Some(id)) => line.replace(id, ""),
+                (_, None) => line.to_owned(),
+            }
         });
     lines.collect::<Vec<_>>().join("\n")
 }

@@ -4,12 +4,19 @@ use serde_json::{Value, json};
 
 use crate::support::Server;
 
-const KEYS: [&str; 9] = ["a", "docs/", "docs/a", "docs/b/1", "docs/b/2", "docs/c/1", "img/1", "img/2", "z"];
+const KEYS: [&str; 9] =
+    ["a", "docs/", "docs/a", "docs/b/1", "docs/b/2", "docs/c/1", "img/1", "img/2", "z"];
 
 async fn filled() -> Server {
     let server = Server::start().await;
     let items: Vec<Value> = KEYS.iter().map(|key| json!({ "key": key, "value": 1 })).collect();
-    assert_eq!(server.post_json("/kv-store/v1/kv/batch/", &json!({ "items": items }).to_string()).await.status, 200);
+    assert_eq!(
+        server
+            .post_json("/kv-store/v1/kv/batch/", &json!({ "items": items }).to_string())
+            .await
+            .status,
+        200
+    );
     server
 }
 
@@ -18,9 +25,16 @@ async fn lines(server: &Server, query: &str) -> Vec<String> {
     let (mut lines, mut cursor) = (Vec::new(), String::new());
     loop {
         let page = server.get(&format!("/kv-store/v1/kv/?{query}&cursor={cursor}")).await.json();
-        let keys =
-            page["results"].as_array().unwrap_or_else(|| panic!("{page}")).iter().map(|entry| entry["key"].as_str().unwrap().to_owned());
-        let folders = page["prefixes"].as_array().unwrap().iter().map(|prefix| format!("[{}]", prefix.as_str().unwrap()));
+        let keys = page["results"]
+            .as_array()
+            .unwrap_or_else(|| panic!("{page}"))
+            .iter()
+            .map(|entry| entry["key"].as_str().unwrap().to_owned());
+        let folders = page["prefixes"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|prefix| format!("[{}]", prefix.as_str().unwrap()));
         lines.extend(keys.chain(folders));
         let Some(next) = page.get("next_cursor") else { return lines };
         cursor = next.as_str().unwrap().bytes().map(|byte| format!("%{byte:02x}")).collect();
@@ -56,7 +70,11 @@ async fn folders_come_without_the_keys_beside_them() {
             ("delimiter=/&prefix=docs/", vec!["[docs/b/]", "[docs/c/]"]),
             ("delimiter=/&prefix=docs/b/", vec![]),
         ] {
-            assert_eq!(lines(&server, &format!("{query}&folders_only=true&limit={limit}")).await, wanted, "{query} by {limit}");
+            assert_eq!(
+                lines(&server, &format!("{query}&folders_only=true&limit={limit}")).await,
+                wanted,
+                "{query} by {limit}"
+            );
         }
     }
     for (query, advice) in [
@@ -65,7 +83,8 @@ async fn folders_come_without_the_keys_beside_them() {
         ("delimiter=/&contains=a", "contains"),
         ("delimiter=/&folders_only=true&count_only=true", "count_only"),
     ] {
-        let problem = server.get(&format!("/kv-store/v1/kv/?{query}")).await.problem(400, "bad-query");
+        let problem =
+            server.get(&format!("/kv-store/v1/kv/?{query}")).await.problem(400, "bad-query");
         assert!(problem["detail"].as_str().unwrap().contains(advice), "{query}: {problem}");
     }
 }
@@ -82,18 +101,28 @@ async fn a_range_is_counted_without_its_entries() {
 #[tokio::test]
 async fn a_range_is_deleted_and_nothing_beside_it() {
     let server = filled().await;
-    let delete = async |query: &str| server.call("DELETE", &format!("/kv-store/v1/kv/{query}"), &[], b"").await;
+    let delete = async |query: &str| {
+        server.call("DELETE", &format!("/kv-store/v1/kv/{query}"), &[], b"").await
+    };
     // A variable that is not set must not delete everything.
     for query in ["", "?prefix=", "?start=a&end=", "?cursor=a", "?prefix=a&limit=1"] {
         delete(query).await.problem(400, "bad-query");
     }
     for header in [("If-Match", "*"), ("Idempotency-Key", "once")] {
-        server.call("DELETE", "/kv-store/v1/kv/?prefix=a", &[header], b"").await.problem(400, "bad-condition");
+        server
+            .call("DELETE", "/kv-store/v1/kv/?prefix=a", &[header], b"")
+            .await
+            .problem(400, "bad-condition");
     }
     assert_eq!(server.everything().await["count"], KEYS.len());
     assert_eq!(delete("?prefix=docs/").await.json(), json!({ "deleted": 5, "has_more": false }));
     assert_eq!(delete("?prefix=docs/").await.json()["deleted"], 0);
     assert_eq!(delete("?start=img/1&end=img/1").await.json()["deleted"], 1);
-    let left: Vec<_> = server.everything().await["results"].as_array().unwrap().iter().map(|entry| entry["key"].to_string()).collect();
+    let left: Vec<_> = server.everything().await["results"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| entry["key"].to_string())
+        .collect();
     assert_eq!(left, ["\"a\"", "\"img/2\"", "\"z\""]);
 }

@@ -25,7 +25,12 @@ async fn a_right_of_one_grant_does_not_reach_the_prefixes_of_another() {
         ("GET", "inbox/1/", "", 403),
         ("PATCH", "team/ada/n/", increment, 201),
         ("PATCH", "inbox/n/", increment, 403),
-        ("POST", "batch/", r#"{"items":[{"key":"inbox/1","value":1},{"key":"team/1","value":1}]}"#, 403),
+        (
+            "POST",
+            "batch/",
+            r#"{"items":[{"key":"inbox/1","value":1},{"key":"team/1","value":1}]}"#,
+            403,
+        ),
         ("DELETE", "?prefix=team/", "", 403),
         ("DELETE", "?prefix=team/ada/", "", 200),
     ] {
@@ -35,7 +40,10 @@ async fn a_right_of_one_grant_does_not_reach_the_prefixes_of_another() {
     let written = call(&server, &ada, "PUT", "/kv-store/v1/kv/inbox/1/", value).await;
     assert_eq!((written.status, written.json().get("value")), (201, None), "it may not read there");
     let listed = &call(&server, OWN, "GET", TOKENS, "").await.json()["tokens"][0];
-    assert_eq!([&listed["rights"], &listed["prefixes"], &listed["grants"]], [&json!(["read"]), &json!(["team/"]), &grants()]);
+    assert_eq!(
+        [&listed["rights"], &listed["prefixes"], &listed["grants"]],
+        [&json!(["read"]), &json!(["team/"]), &grants()]
+    );
 }
 
 #[tokio::test]
@@ -67,14 +75,22 @@ async fn faults_of_grants_are_pointed_at() {
         (json!({ "grants": [{ "rights": ["read"], "prefix": "a" }] }), ""),
     ] {
         body["name"] = "a".into();
-        assert_eq!(call(&server, OWN, "POST", TOKENS, &body.to_string()).await.pointers(), [pointer], "{body}");
+        assert_eq!(
+            call(&server, OWN, "POST", TOKENS, &body.to_string()).await.pointers(),
+            [pointer],
+            "{body}"
+        );
     }
 }
 
 #[tokio::test]
 async fn callers_see_their_own_rights() {
     let server = start().await;
-    let ada = token(&server, json!({ "name": "ada", "grants": grants(), "ttl": 60, "requests_per_second": 9 })).await;
+    let ada = token(
+        &server,
+        json!({ "name": "ada", "grants": grants(), "ttl": 60, "requests_per_second": 9 }),
+    )
+    .await;
     assert_eq!(
         call(&server, &ada, "GET", ACCESS, "").await.json(),
         json!({
@@ -83,6 +99,12 @@ async fn callers_see_their_own_rights() {
     );
     server.get(ACCESS).await.problem(401, "unauthorized");
     let all = json!([{ "rights": ["read", "write", "admin", "metrics"], "prefixes": [] }]);
-    assert_eq!(call(&server, OWN, "GET", ACCESS, "").await.json(), json!({ "name": "-", "token_required": true, "grants": all }));
-    assert_eq!(Server::start().await.get(ACCESS).await.json(), json!({ "name": "-", "token_required": false, "grants": all }));
+    assert_eq!(
+        call(&server, OWN, "GET", ACCESS, "").await.json(),
+        json!({ "name": "-", "token_required": true, "grants": all })
+    );
+    assert_eq!(
+        Server::start().await.get(ACCESS).await.json(),
+        json!({ "name": "-", "token_required": false, "grants": all })
+    );
 }

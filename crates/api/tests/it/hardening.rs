@@ -17,13 +17,22 @@ const SMUGGLED: &str = "3\r\nabc\r\n0\r\n\r\nPUT /kv-store/v1/kv/smuggled/ HTTP/
 /// Sends a request with these framing headers; returns the status, once the connection is closed without another answer.
 async fn framed(server: &Server, before: &str, headers: &str) -> u16 {
     let mut connection = server.connect().await;
-    connection.send(format!("{before}PUT {A} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n{SMUGGLED}").as_bytes()).await;
+    connection
+        .send(
+            format!("{before}PUT {A} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n{SMUGGLED}")
+                .as_bytes(),
+        )
+        .await;
     if !before.is_empty() {
         assert_eq!(connection.answer("GET").await.status, 200);
     }
     let status = connection.answer("PUT").await.status;
     let rest = connection.closed().await;
-    assert!(rest.is_empty(), "{headers}: nothing else is answered, but got {}", String::from_utf8_lossy(&rest));
+    assert!(
+        rest.is_empty(),
+        "{headers}: nothing else is answered, but got {}",
+        String::from_utf8_lossy(&rest)
+    );
     status
 }
 
@@ -65,7 +74,11 @@ async fn nothing_is_smuggled_behind_a_body_with_two_lengths() {
         }
     }
     let stored = server.everything().await;
-    assert_eq!((&stored["count"], &stored["results"][0]["value"]), (&1.into(), &"abc".into()), "{stored}");
+    assert_eq!(
+        (&stored["count"], &stored["results"][0]["value"]),
+        (&1.into(), &"abc".into()),
+        "{stored}"
+    );
 }
 
 #[tokio::test]
@@ -86,7 +99,8 @@ async fn malformed_heads_are_refused() {
         assert_eq!(connection.answer("GET").await.status, 400);
         assert!(connection.closed().await.is_empty());
     }
-    let many: Vec<(String, String)> = (0..70).map(|at| (format!("X-{at}"), "v".to_owned())).collect();
+    let many: Vec<(String, String)> =
+        (0..70).map(|at| (format!("X-{at}"), "v".to_owned())).collect();
     let many: Vec<(&str, &str)> = many.iter().map(|(name, value)| (&**name, &**value)).collect();
     server.call("GET", "/livez", &many, b"").await.problem(431, "head-too-large");
     let long = "v".repeat(40_000);
@@ -96,40 +110,92 @@ async fn malformed_heads_are_refused() {
 
 #[tokio::test]
 async fn foreign_hosts_are_refused() {
-    let api =
-        ApiOptions { allowed_hosts: vec!["kv.example".into()], node_url: "http://node1:8000/kv-store/v1".into(), ..ApiOptions::default() };
+    let api = ApiOptions {
+        allowed_hosts: vec!["kv.example".into()],
+        node_url: "http://node1:8000/kv-store/v1".into(),
+        ..ApiOptions::default()
+    };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
-    for host in ["localhost", "localhost:8000", "127.0.0.1:9", "[::1]:8000", "kv.example", "KV.EXAMPLE:80", "node1:8000"] {
-        assert_eq!(server.call("GET", "/livez", &[("Host", host)], b"").await.status, 200, "Host: {host}");
+    for host in [
+        "localhost",
+        "localhost:8000",
+        "127.0.0.1:9",
+        "[::1]:8000",
+        "kv.example",
+        "KV.EXAMPLE:80",
+        "node1:8000",
+    ] {
+        assert_eq!(
+            server.call("GET", "/livez", &[("Host", host)], b"").await.status,
+            200,
+            "Host: {host}"
+        );
     }
-    for host in ["evil.example", "localhost.evil.example", "127.0.0.1.nip.io", "192.168.0.1", "", "kv.example.evil"] {
+    for host in [
+        "evil.example",
+        "localhost.evil.example",
+        "127.0.0.1.nip.io",
+        "192.168.0.1",
+        "",
+        "kv.example.evil",
+    ] {
         server.call("PUT", A, &[("Host", host)], b"x").await.problem(421, "wrong-host");
-        server.call("GET", "/kv-store/v1/health/", &[("Host", host)], b"").await.problem(421, "wrong-host");
+        server
+            .call("GET", "/kv-store/v1/health/", &[("Host", host)], b"")
+            .await
+            .problem(421, "wrong-host");
     }
-    server.raw(b"GET http://evil.example/livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await.problem(421, "wrong-host");
-    assert_eq!(server.raw(b"GET /livez HTTP/1.0\r\n\r\n").await.status, 200, "HTTP/1.0 has no Host");
+    server
+        .raw(b"GET http://evil.example/livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        .await
+        .problem(421, "wrong-host");
+    assert_eq!(
+        server.raw(b"GET /livez HTTP/1.0\r\n\r\n").await.status,
+        200,
+        "HTTP/1.0 has no Host"
+    );
     assert_eq!(server.everything().await["count"], 0);
 }
 
 #[tokio::test]
 async fn without_the_token_only_health_and_documents_answer() {
     let server = Server::with(Setup { token: Some("s3cret"), ..Setup::default() }).await;
-    let documents = ["/", "/kv-store/schema/", "/kv-store/docs/", "/kv-store/redoc/", "/kv-store/assets/docs.js"];
+    let documents = [
+        "/",
+        "/kv-store/schema/",
+        "/kv-store/docs/",
+        "/kv-store/redoc/",
+        "/kv-store/assets/docs.js",
+    ];
     for path in ["/livez", "/readyz", "/kv-store/v1/health/"].into_iter().chain(documents) {
         let answer = server.get(path).await;
         assert_eq!(answer.status, 200, "{path} is open");
         assert!(!answer.text().contains("s3cret"), "{path} tells the token");
     }
-    for sent in
-        [None, Some("s3cret"), Some("Bearer "), Some("Bearer s3cre"), Some("Bearer s3cret1"), Some("Basic s3cret"), Some("Bearer S3CRET")]
-    {
+    for sent in [
+        None,
+        Some("s3cret"),
+        Some("Bearer "),
+        Some("Bearer s3cre"),
+        Some("Bearer s3cret1"),
+        Some("Basic s3cret"),
+        Some("Bearer S3CRET"),
+    ] {
         let headers: Vec<_> = sent.iter().map(|sent| ("Authorization", *sent)).collect();
-        for (method, path) in
-            [("GET", A), ("PUT", A), ("GET", "/metrics"), ("GET", "/nothing"), ("GET", "/kv-store/assets/nothing"), ("POST", "/")]
-        {
+        for (method, path) in [
+            ("GET", A),
+            ("PUT", A),
+            ("GET", "/metrics"),
+            ("GET", "/nothing"),
+            ("GET", "/kv-store/assets/nothing"),
+            ("POST", "/"),
+        ] {
             let answer = server.call(method, path, &headers, b"").await;
             answer.problem(401, "unauthorized");
-            assert!(answer.header("www-authenticate").unwrap().starts_with("Bearer"), "{method} {path} with {sent:?}");
+            assert!(
+                answer.header("www-authenticate").unwrap().starts_with("Bearer"),
+                "{method} {path} with {sent:?}"
+            );
         }
     }
     for sent in ["Bearer s3cret", "bearer s3cret"] {
@@ -139,7 +205,8 @@ async fn without_the_token_only_health_and_documents_answer() {
 
 #[tokio::test]
 async fn slow_heads_and_idle_connections_are_closed() {
-    let serve = ServeOptions { header_timeout: Duration::from_millis(200), ..ServeOptions::default() };
+    let serve =
+        ServeOptions { header_timeout: Duration::from_millis(200), ..ServeOptions::default() };
     let server = Server::with(Setup { serve, ..Setup::default() }).await;
     let mut idle = server.connect().await;
     assert!(idle.closed().await.is_empty(), "an idle connection is closed without a word");
@@ -151,15 +218,20 @@ async fn slow_heads_and_idle_connections_are_closed() {
 
 #[tokio::test]
 async fn slow_bodies_end_with_408_and_give_their_memory_back() {
-    let api =
-        ApiOptions { body_idle_timeout: Duration::from_millis(150), body_timeout: Duration::from_millis(600), ..ApiOptions::default() };
+    let api = ApiOptions {
+        body_idle_timeout: Duration::from_millis(150),
+        body_timeout: Duration::from_millis(600),
+        ..ApiOptions::default()
+    };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
     let mut stalled = server.connect().await;
     stalled.send(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000\r\n\r\nabc").await;
     stalled.answer("PUT").await.problem(408, "body-timeout");
     assert!(stalled.closed().await.is_empty());
     let mut dripping = server.connect().await;
-    dripping.send(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000\r\n\r\n").await;
+    dripping
+        .send(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000\r\n\r\n")
+        .await;
     let (mut reading, mut writing) = dripping.stream.into_split();
     let drip = tokio::spawn(async move {
         let mut every = tokio::time::interval(Duration::from_millis(50));
@@ -199,7 +271,8 @@ async fn a_body_that_breaks_off_stores_nothing() {
 
 #[tokio::test]
 async fn a_reader_that_does_not_read_is_cut() {
-    let serve = ServeOptions { send_timeout: Duration::from_millis(300), ..ServeOptions::default() };
+    let serve =
+        ServeOptions { send_timeout: Duration::from_millis(300), ..ServeOptions::default() };
     let server = Server::with(Setup { serve, ..Setup::default() }).await;
     server.call("PUT", A, &[], &vec![b'x'; 15 << 20]).await;
     let mut connection = server.connect().await;
@@ -242,7 +315,10 @@ async fn too_many_requests_are_shed_but_health_and_metrics_are_not() {
     })
     .await;
     let problem = shed.problem(503, "overloaded");
-    assert_eq!((shed.header("retry-after"), problem["outcome"].as_str()), (Some("1"), Some("not_applied")));
+    assert_eq!(
+        (shed.header("retry-after"), problem["outcome"].as_str()),
+        (Some("1"), Some("not_applied"))
+    );
     for path in ["/livez", "/metrics", "/kv-store/schema/"] {
         assert_eq!(server.get(path).await.status, 200, "{path} is never shed");
     }

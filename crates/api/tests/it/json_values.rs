@@ -10,15 +10,30 @@ const RAW: &str = "/kv-store/v1/kv/a/?raw=true";
 #[tokio::test]
 async fn json_is_kept_digit_by_digit_and_comes_back_as_json() {
     let server = Server::start().await;
-    for document in [r#"{"name": "Ada", "born": 1815.0, "big": 12345678901234567890.10}"#, "[1, null]", "1.50", "true", "null", "{}"] {
+    for document in [
+        r#"{"name": "Ada", "born": 1815.0, "big": 12345678901234567890.10}"#,
+        "[1, null]",
+        "1.50",
+        "true",
+        "null",
+        "{}",
+    ] {
         let put = server.put_json(A, &format!(r#"{{"value": {document}}}"#)).await;
         assert!(put.status < 300, "{}", put.text());
         let read = server.get(A).await;
-        assert!(read.text().contains(&format!(r#""value":{document},"content_type":"application/json""#)), "{}", read.text());
+        assert!(
+            read.text()
+                .contains(&format!(r#""value":{document},"content_type":"application/json""#)),
+            "{}",
+            read.text()
+        );
         assert_eq!(read.json(), put.json());
         assert!(server.get("/kv-store/v1/kv/").await.text().contains(document), "in pages too");
         let raw = server.get(RAW).await;
-        assert_eq!((raw.text().as_str(), raw.header("content-type")), (document, Some("application/json")));
+        assert_eq!(
+            (raw.text().as_str(), raw.header("content-type")),
+            (document, Some("application/json"))
+        );
     }
     let listed = server.get("/kv-store/v1/kv/?keys_only=true").await.json()["results"][0].clone();
     assert_eq!((listed.get("value"), &listed["content_type"]), (None, &json!("application/json")));
@@ -37,10 +52,18 @@ async fn a_document_is_stored_as_it_is_with_raw() {
         document.as_bytes(),
     );
     let put = put.await;
-    assert_eq!((put.status, put.json()["value"]["value"].as_str()), (201, Some("this is no envelope")), "{}", put.text());
+    assert_eq!(
+        (put.status, put.json()["value"]["value"].as_str()),
+        (201, Some("this is no envelope")),
+        "{}",
+        put.text()
+    );
     assert!(put.json()["expires_at"].is_string());
     assert_eq!(server.get(RAW).await.text(), document);
-    server.call("PUT", RAW, &[("Content-Type", "application/json")], b"{\"a\": 1, \"a\": 2}").await.problem(400, "bad-json");
+    server
+        .call("PUT", RAW, &[("Content-Type", "application/json")], b"{\"a\": 1, \"a\": 2}")
+        .await
+        .problem(400, "bad-json");
     assert_eq!(server.get(RAW).await.text(), document, "what can't be kept changes nothing");
 }
 
@@ -51,8 +74,14 @@ async fn one_value_makes_no_page_unreadable() {
     for value in [r#"{"a": 1, "a": 2}"#, r#"["\ud800"]"#, "1e999", &deep, &"9".repeat(101)] {
         let refused = server.put_json(A, &format!(r#"{{"value": {value}}}"#)).await;
         assert_eq!(refused.status, 400, "{value:.40} was taken");
-        let batch = format!(r#"{{"items": [{{"key": "b", "value": 1}}, {{"key": "a", "value": {value}}}]}}"#);
-        assert_eq!(server.post_json("/kv-store/v1/kv/batch/", &batch).await.status, 400, "{value:.40} was taken in a batch");
+        let batch = format!(
+            r#"{{"items": [{{"key": "b", "value": 1}}, {{"key": "a", "value": {value}}}]}}"#
+        );
+        assert_eq!(
+            server.post_json("/kv-store/v1/kv/batch/", &batch).await.status,
+            400,
+            "{value:.40} was taken in a batch"
+        );
     }
     assert_eq!(server.everything().await["count"], 0);
 }
@@ -62,7 +91,11 @@ async fn a_media_type_is_kept_and_comes_back() {
     let server = Server::start().await;
     for (sent, shown, answered) in [
         (Some("image/png"), json!("image/png"), "image/png"),
-        (Some("text/html; charset=utf-8"), json!("text/html; charset=utf-8"), "text/html; charset=utf-8"),
+        (
+            Some("text/html; charset=utf-8"),
+            json!("text/html; charset=utf-8"),
+            "text/html; charset=utf-8",
+        ),
         (Some("application/geo+json"), json!("application/geo+json"), "application/geo+json"),
         (Some("application/octet-stream"), json!(null), "application/octet-stream"),
         (None, json!(null), "application/octet-stream"),
@@ -71,14 +104,22 @@ async fn a_media_type_is_kept_and_comes_back() {
         (Some("Application/X-JavaScript"), json!("Application/X-JavaScript"), "text/plain"),
         (Some("text/css"), json!("text/css"), "text/plain"),
         // A browser takes what stands behind a comma for the type of the answer.
-        (Some("text/plain;a=\"b\", text/javascript"), json!("text/plain;a=\"b\", text/javascript"), "text/plain"),
+        (
+            Some("text/plain;a=\"b\", text/javascript"),
+            json!("text/plain;a=\"b\", text/javascript"),
+            "text/plain",
+        ),
     ] {
         let headers: Vec<_> = sent.map(|sent| ("Content-Type", sent)).into_iter().collect();
         let put = server.call("PUT", A, &headers, b"<svg>").await;
         assert_eq!(put.json()["content_type"], shown, "{sent:?}");
         for (method, length) in [("GET", 5), ("HEAD", 0)] {
             let raw = server.call(method, RAW, &[], b"").await;
-            assert_eq!((raw.header("content-type"), raw.body.len()), (Some(answered), length), "{method} of {sent:?}");
+            assert_eq!(
+                (raw.header("content-type"), raw.body.len()),
+                (Some(answered), length),
+                "{method} of {sent:?}"
+            );
             assert_eq!(raw.header("content-security-policy"), Some("sandbox"));
             assert_eq!(raw.header("cross-origin-resource-policy"), Some("same-site"));
             assert_eq!(raw.header("x-content-type-options"), Some("nosniff"));
@@ -86,16 +127,30 @@ async fn a_media_type_is_kept_and_comes_back() {
     }
     let typed = r#"{"value": "iVBORw==", "encoding": "base64", "content_type": "image/png"}"#;
     assert_eq!(server.put_json(A, typed).await.json()["content_type"], "image/png");
-    let string = server.put_json(A, r#"{"value": "Ada", "content_type": "application/json"}"#).await.json();
-    assert_eq!((&string["value"], server.get(RAW).await.text().as_str()), (&json!("Ada"), "\"Ada\""), "a string among JSON values");
-    let named = server.put_json(A, r#"{"value": "Ada", "content_type": "Application/JSON; charset=utf-8"}"#).await.json();
+    let string =
+        server.put_json(A, r#"{"value": "Ada", "content_type": "application/json"}"#).await.json();
+    assert_eq!(
+        (&string["value"], server.get(RAW).await.text().as_str()),
+        (&json!("Ada"), "\"Ada\""),
+        "a string among JSON values"
+    );
+    let named = server
+        .put_json(A, r#"{"value": "Ada", "content_type": "Application/JSON; charset=utf-8"}"#)
+        .await
+        .json();
     assert_eq!(named["content_type"], "application/json", "{named}");
     for (body, pointer) in [
         (r#"{"value": 1, "encoding": "base64"}"#, "/encoding"),
         (r#"{"value": 1, "content_type": "image/png"}"#, "/value"),
         (r#"{"value": "", "content_type": "png"}"#, "/content_type"),
-        (r#"{"value": "e30K", "encoding": "base64", "content_type": "application/json", "ttl": 0}"#, "/ttl"),
-        (r#"{"value": "////", "encoding": "base64", "content_type": "application/json"}"#, "/value"),
+        (
+            r#"{"value": "e30K", "encoding": "base64", "content_type": "application/json", "ttl": 0}"#,
+            "/ttl",
+        ),
+        (
+            r#"{"value": "////", "encoding": "base64", "content_type": "application/json"}"#,
+            "/value",
+        ),
     ] {
         let refused = server.put_json(A, body).await;
         refused.problem(400, "bad-body");
@@ -107,9 +162,19 @@ async fn a_media_type_is_kept_and_comes_back() {
 async fn a_body_that_is_json_and_says_that_it_is_a_form_is_asked_for_its_header() {
     let server = Server::start().await;
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
-    let refused = server.call("PUT", A, &form, br#"{"value": "Ada"}"#).await.problem(400, "bad-request");
-    assert!(refused["detail"].as_str().unwrap().contains("Content-Type: application/json"), "{refused}");
+    let refused =
+        server.call("PUT", A, &form, br#"{"value": "Ada"}"#).await.problem(400, "bad-request");
+    assert!(
+        refused["detail"].as_str().unwrap().contains("Content-Type: application/json"),
+        "{refused}"
+    );
     assert_eq!(server.call("PUT", A, &form, b"world").await.json()["value"], "world");
-    let upload = server.call("PUT", A, &[("Content-Type", "multipart/form-data; boundary=x")], b"--x").await;
-    assert!(upload.problem(415, "unsupported-media-type")["detail"].as_str().unwrap().contains("--data-binary"));
+    let upload =
+        server.call("PUT", A, &[("Content-Type", "multipart/form-data; boundary=x")], b"--x").await;
+    assert!(
+        upload.problem(415, "unsupported-media-type")["detail"]
+            .as_str()
+            .unwrap()
+            .contains("--data-binary")
+    );
 }

@@ -35,27 +35,49 @@ async fn a_download_is_saved_under_its_name() {
         ("1", Some("Q1 & Q2+.pdf"), r#""Q1 & Q2+.pdf""#),
         ("2", Some("März.pdf"), r#""M_rz.pdf"; filename*=UTF-8''M%C3%A4rz.pdf"#),
     ] {
-        let url = link(&server, json!({ "path": stored(&server, key).await, "filename": filename })).await;
-        for (method, headers) in [("GET", &[][..]), ("HEAD", &[]), ("GET", &[("Range", "bytes=0-1")])] {
+        let url =
+            link(&server, json!({ "path": stored(&server, key).await, "filename": filename }))
+                .await;
+        for (method, headers) in
+            [("GET", &[][..]), ("HEAD", &[]), ("GET", &[("Range", "bytes=0-1")])]
+        {
             let answer = server.call(method, &url, headers, b"").await;
-            assert_eq!(answer.header("content-disposition"), Some(&*format!("inline; filename={expected}")), "{method} {url}");
+            assert_eq!(
+                answer.header("content-disposition"),
+                Some(&*format!("inline; filename={expected}")),
+                "{method} {url}"
+            );
         }
     }
     let entry = link(&server, json!({ "path": "/kv-store/v1/kv/?key=file:1:a.png" })).await;
-    assert_eq!(server.get(&entry).await.header("content-disposition"), Some(r#"inline; filename="a.png.json""#));
+    assert_eq!(
+        server.get(&entry).await.header("content-disposition"),
+        Some(r#"inline; filename="a.png.json""#)
+    );
 }
 
 #[tokio::test]
 async fn the_file_name_is_under_the_signature() {
     let server = start().await;
     let path = stored(&server, "a").await;
-    let (named, plain) = (link(&server, json!({ "path": path, "filename": "a.txt" })).await, link(&server, json!({ "path": path })).await);
-    for changed in [named.replace("a.txt", "a.exe"), named.replace("&filename=a.txt", ""), plain.replace("&link", "&filename=b&link")] {
+    let (named, plain) = (
+        link(&server, json!({ "path": path, "filename": "a.txt" })).await,
+        link(&server, json!({ "path": path })).await,
+    );
+    for changed in [
+        named.replace("a.txt", "a.exe"),
+        named.replace("&filename=a.txt", ""),
+        plain.replace("&link", "&filename=b&link"),
+    ] {
         server.get(&changed).await.problem(401, "unauthorized");
     }
     for filename in ["", "a/b", "a\\b", "a\nb", &"x".repeat(256)] {
         let body = json!({ "path": path, "filename": filename }).to_string();
-        assert_eq!(call(&server, OWN, "POST", LINKS, &body).await.pointers(), ["/filename"], "{filename:?}");
+        assert_eq!(
+            call(&server, OWN, "POST", LINKS, &body).await.pointers(),
+            ["/filename"],
+            "{filename:?}"
+        );
     }
     for end in ["#page=2", "&filename=a", "&link=a"] {
         let body = json!({ "path": format!("{path}{end}") }).to_string();
@@ -65,11 +87,17 @@ async fn the_file_name_is_under_the_signature() {
 
 #[tokio::test]
 async fn other_sites_may_embed_signed_links_alone() {
-    for (server, expected) in [(start().await, "cross-origin"), (Server::start().await, "same-site")] {
+    for (server, expected) in
+        [(start().await, "cross-origin"), (Server::start().await, "same-site")]
+    {
         let path = stored(&server, "a").await;
         assert_eq!(call(&server, OWN, "GET", &path, "").await.header(POLICY), Some("same-site"));
-        let answer = server.get(&link(&server, json!({ "path": path, "filename": "a.png" })).await).await;
-        assert_eq!((answer.header(POLICY), answer.header("content-security-policy")), (Some(expected), Some("sandbox")));
+        let answer =
+            server.get(&link(&server, json!({ "path": path, "filename": "a.png" })).await).await;
+        assert_eq!(
+            (answer.header(POLICY), answer.header("content-security-policy")),
+            (Some(expected), Some("sandbox"))
+        );
         assert_eq!(answer.header("content-disposition"), Some(r#"inline; filename="a.png""#));
     }
 }

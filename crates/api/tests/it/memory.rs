@@ -30,7 +30,12 @@ async fn until(server: &Server, holds: impl Fn(u64) -> bool) {
 /// Sends the head of a PUT that promises a body of some length, and a part of that.
 async fn promise(server: &Server, path: &str, length: usize, sent: usize) -> Connection {
     let mut connection = server.connect().await;
-    connection.send(format!("PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n").as_bytes()).await;
+    connection
+        .send(
+            format!("PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n")
+                .as_bytes(),
+        )
+        .await;
     connection.send(&vec![b'x'; sent]).await;
     connection
 }
@@ -49,7 +54,10 @@ async fn one_large_key_named_many_times_is_refused_and_not_read_many_times() {
     let answer = server.post_json("/kv-store/v1/read/", &body).await;
     answer.problem(413, "too-large");
     assert!(answer.text().contains("fewer keys"), "{}", answer.text());
-    assert_eq!(server.post_json("/kv-store/v1/read/", r#"{"keys": ["large", "a"]}"#).await.status, 200);
+    assert_eq!(
+        server.post_json("/kv-store/v1/read/", r#"{"keys": ["large", "a"]}"#).await.status,
+        200
+    );
     until(&server, |used| used == 0).await;
 }
 
@@ -57,7 +65,9 @@ async fn one_large_key_named_many_times_is_refused_and_not_read_many_times() {
 async fn answers_that_nobody_reads_stay_in_the_budget_until_they_are_sent() {
     let server = with_budget(32 * MIB).await;
     server.put(LARGE, &"x".repeat(8 * MIB)).await;
-    for path in [format!("{LARGE}?raw=true"), LARGE.to_owned(), "/kv-store/v1/kv/?prefix=large".to_owned()] {
+    for path in
+        [format!("{LARGE}?raw=true"), LARGE.to_owned(), "/kv-store/v1/kv/?prefix=large".to_owned()]
+    {
         let mut unread = Vec::new();
         // 8 MiB are more than the system takes for a socket, so each holds its share.
         for count in 1..=2 {
@@ -82,7 +92,10 @@ async fn answers_that_nobody_reads_stay_in_the_budget_until_they_are_sent() {
 async fn pages_of_large_values_are_cut_to_a_small_budget() {
     let server = with_budget(16 * MIB).await;
     for key in 0..6 {
-        assert_eq!(server.put(&format!("/kv-store/v1/kv/{key}/"), &"x".repeat(MIB)).await.status, 201);
+        assert_eq!(
+            server.put(&format!("/kv-store/v1/kv/{key}/"), &"x".repeat(MIB)).await.status,
+            201
+        );
     }
     let (mut cursor, mut found) = (String::new(), 0);
     loop {
@@ -118,11 +131,18 @@ async fn of_two_half_uploads_the_first_is_stored_and_the_last_told_to_come_back(
     until(&server, |used| used == MIB as u64).await;
     let mut last = promise(&server, A, MIB, MIB / 2 - 1_000).await;
     until(&server, |used| used == (2 * MIB - 2_000) as u64).await;
-    assert_eq!(server.put("/kv-store/v1/kv/small/", "x").await.status, 201, "room is kept for small requests");
+    assert_eq!(
+        server.put("/kv-store/v1/kv/small/", "x").await.status,
+        201,
+        "room is kept for small requests"
+    );
     first.send(&vec![b'x'; MIB / 2]).await;
     let refused = last.answer("PUT").await;
     let problem = refused.problem(503, "overloaded");
-    assert_eq!((refused.header("retry-after"), refused.header("connection")), (Some("1"), Some("close")));
+    assert_eq!(
+        (refused.header("retry-after"), refused.header("connection")),
+        (Some("1"), Some("close"))
+    );
     assert_eq!(problem["outcome"], "not_applied");
     assert_eq!(first.answer("PUT").await.status, 201);
     // It would fit once, but not twice: as it arrived, and as the value that is stored.
@@ -133,7 +153,8 @@ async fn of_two_half_uploads_the_first_is_stored_and_the_last_told_to_come_back(
 async fn an_upload_that_trickles_is_ended() {
     let api = ApiOptions { body_idle_timeout: Duration::from_millis(300), ..ApiOptions::default() };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
-    let (mut reading, mut writing) = promise(&server, LARGE, MIB, 100_000).await.stream.into_split();
+    let (mut reading, mut writing) =
+        promise(&server, LARGE, MIB, 100_000).await.stream.into_split();
     let trickle = tokio::spawn(async move {
         while writing.write_all(b"x").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -152,10 +173,17 @@ async fn heads_that_never_end_have_a_limit_of_their_own() {
     // An eighth of the budget is for buffers, and an eighth on top of that. Each of these takes 16 KiB, so one is too many.
     for _ in 0..10 {
         let mut connection = server.connect().await;
-        connection.send(format!("GET /livez HTTP/1.1\r\nHost: localhost\r\nX: {}", "x".repeat(12 << 10)).as_bytes()).await;
+        connection
+            .send(
+                format!("GET /livez HTTP/1.1\r\nHost: localhost\r\nX: {}", "x".repeat(12 << 10))
+                    .as_bytes(),
+            )
+            .await;
         endless.push(connection);
     }
-    let (refused, _, _) = within(select_all(endless.iter_mut().map(|connection| Box::pin(connection.answer("GET"))))).await;
+    let (refused, _, _) =
+        within(select_all(endless.iter_mut().map(|connection| Box::pin(connection.answer("GET")))))
+            .await;
     refused.problem(503, "overloaded");
     assert_eq!(server.budget.used(), 0, "requests have all of their memory");
     small_requests_go_on(&server).await;
@@ -170,7 +198,8 @@ async fn requests_of_a_client_that_reads_no_answers_are_not_read() {
     // What the system holds for both directions is bounded; the server must not add to it without end.
     let mut sent = 0;
     while sent < 200 * MIB {
-        match tokio::time::timeout(Duration::from_secs(1), connection.stream.write(&requests)).await {
+        match tokio::time::timeout(Duration::from_secs(1), connection.stream.write(&requests)).await
+        {
             Ok(written) => sent += written.unwrap(),
             Err(_) => return,
         }

@@ -33,7 +33,11 @@ async fn a_page_of_another_site_cannot_write() {
         ] {
             let answer = server.call(method, path, &form, body).await;
             answer.problem(403, "cross-origin");
-            assert_eq!(answer.header("connection"), Some("close"), "{method} {path}: its body is not read");
+            assert_eq!(
+                answer.header("connection"),
+                Some("close"),
+                "{method} {path}: its body is not read"
+            );
         }
         server.call("GET", A, headers, b"").await.problem(404, "key-not-found");
         // Its page can't read it, but the work is done.
@@ -57,11 +61,18 @@ async fn own_pages_programs_and_allowed_origins_write() {
     for headers in own {
         assert_eq!(server.call("POST", BATCH, headers, ITEMS).await.status, 200, "{headers:?}");
     }
-    server.call("POST", BATCH, &[("Origin", "https://app.example.evil")], ITEMS).await.problem(403, "cross-origin");
+    server
+        .call("POST", BATCH, &[("Origin", "https://app.example.evil")], ITEMS)
+        .await
+        .problem(403, "cross-origin");
 
     let api = ApiOptions { cors_origins: vec!["*".into()], ..ApiOptions::default() };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
-    assert_eq!(server.call("POST", BATCH, &[("Origin", "https://any.example")], ITEMS).await.status, 200, "all are allowed");
+    assert_eq!(
+        server.call("POST", BATCH, &[("Origin", "https://any.example")], ITEMS).await.status,
+        200,
+        "all are allowed"
+    );
 }
 
 /// No browser adds the token by itself.
@@ -70,19 +81,43 @@ async fn the_token_stands_for_the_origin() {
     let server = Server::with(Setup { token: Some("secret"), ..Setup::default() }).await;
     let page = ("Sec-Fetch-Site", "cross-site");
     server.call("POST", BATCH, &[page], ITEMS).await.problem(401, "unauthorized");
-    assert_eq!(server.call("POST", BATCH, &[page, ("Authorization", "Bearer secret")], ITEMS).await.status, 200);
+    assert_eq!(
+        server.call("POST", BATCH, &[page, ("Authorization", "Bearer secret")], ITEMS).await.status,
+        200
+    );
 }
 
 #[tokio::test]
 async fn origins_with_a_wildcard_or_without_a_scheme_match() {
-    let api =
-        ApiOptions { cors_origins: vec!["https://*.app.example".into(), "localhost:5173".into(), "null".into()], ..ApiOptions::default() };
+    let api = ApiOptions {
+        cors_origins: vec!["https://*.app.example".into(), "localhost:5173".into(), "null".into()],
+        ..ApiOptions::default()
+    };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
-    for (origin, is_allowed) in [("https://pr-7.app.example", true), ("http://localhost:5173", true), ("null", true), (PAGE, false)] {
+    for (origin, is_allowed) in [
+        ("https://pr-7.app.example", true),
+        ("http://localhost:5173", true),
+        ("null", true),
+        (PAGE, false),
+    ] {
         let answer = server.call("POST", BATCH, &[("Origin", origin)], ITEMS).await;
-        assert_eq!((answer.status == 200, answer.header("access-control-allow-origin")), (is_allowed, is_allowed.then_some(origin)));
-        assert!(answer.headers.iter().any(|(name, value)| name == "vary" && value.contains("origin")), "{:?}", answer.headers);
+        assert_eq!(
+            (answer.status == 200, answer.header("access-control-allow-origin")),
+            (is_allowed, is_allowed.then_some(origin))
+        );
+        assert!(
+            answer.headers.iter().any(|(name, value)| name == "vary" && value.contains("origin")),
+            "{:?}",
+            answer.headers
+        );
     }
-    let preflight = server.call("OPTIONS", A, &[("Origin", "http://localhost:5173"), ("Access-Control-Request-Method", "PUT")], b"").await;
+    let preflight = server
+        .call(
+            "OPTIONS",
+            A,
+            &[("Origin", "http://localhost:5173"), ("Access-Control-Request-Method", "PUT")],
+            b"",
+        )
+        .await;
     assert_eq!(preflight.header("access-control-max-age"), Some("7200"));
 }

@@ -20,9 +20,17 @@ async fn members_are_changed_and_the_others_keep_every_digit() {
     let before = server.get(A).await.json();
     let patched = patch(&server, &[MERGE], r#"{"name": "Grace", "old": null, "new": [1]}"#).await;
     assert_eq!(patched.status, 200, "{}", patched.text());
-    assert!(patched.text().contains(r#""value":{"name":"Grace","pi":3.140,"new":[1]}"#), "{}", patched.text());
+    assert!(
+        patched.text().contains(r#""value":{"name":"Grace","pi":3.140,"new":[1]}"#),
+        "{}",
+        patched.text()
+    );
     let after = patched.json();
-    assert_eq!((&after["version"], &after["expires_at"]), (&json!(2), &before["expires_at"]), "the expiry stays to the microsecond");
+    assert_eq!(
+        (&after["version"], &after["expires_at"]),
+        (&json!(2), &before["expires_at"]),
+        "the expiry stays to the microsecond"
+    );
     assert_eq!(server.get(A).await.json(), after);
     let within = patch(&server, &[JSON], r#"{"merge": {"new": null, "name": "Ada"}}"#).await;
     assert!(within.text().contains(r#""value":{"name":"Ada","pi":3.140}"#), "{}", within.text());
@@ -34,7 +42,10 @@ async fn members_are_changed_and_the_others_keep_every_digit() {
 async fn a_number_is_counted_from_nothing() {
     let server = Server::start().await;
     let first = patch(&server, &[JSON], r#"{"increment": 5}"#).await;
-    assert_eq!((first.status, &first.json()["value"], first.header("location")), (201, &json!(5), Some(A)));
+    assert_eq!(
+        (first.status, &first.json()["value"], first.header("location")),
+        (201, &json!(5), Some(A))
+    );
     assert_eq!(patch(&server, &[JSON], r#"{"increment": -7}"#).await.json()["value"], -2);
     server.put_json(A, r#"{"value": 9223372036854775807}"#).await;
     patch(&server, &[JSON], r#"{"increment": 1}"#).await.problem(409, "patch-does-not-fit");
@@ -54,7 +65,11 @@ async fn a_number_that_is_a_text_is_counted_and_stays_one() {
     assert_eq!(patch(&server, &once, r#"{"increment": 1}"#).await.json(), counted, "the repeat");
     server.call("PUT", A, &[("Content-Type", "text/plain")], b"41").await;
     let counted = patch(&server, &[JSON], r#"{"increment": 1}"#).await.json();
-    assert_eq!((&counted["value"], &counted["content_type"]), (&json!("42"), &json!("text/plain")), "{counted}");
+    assert_eq!(
+        (&counted["value"], &counted["content_type"]),
+        (&json!("42"), &json!("text/plain")),
+        "{counted}"
+    );
 }
 
 #[tokio::test]
@@ -63,13 +78,23 @@ async fn a_limiter_ends_by_itself_and_a_session_lives_on() {
     let first = patch(&server, &[JSON], r#"{"increment": 1, "initial_ttl": 60}"#).await.json();
     let second = patch(&server, &[JSON], r#"{"increment": 1, "initial_ttl": 3600}"#).await.json();
     assert!(first["expires_at"].is_string(), "{first}");
-    assert_eq!((&second["value"], &second["expires_at"]), (&json!(2), &first["expires_at"]), "the first hit decides");
+    assert_eq!(
+        (&second["value"], &second["expires_at"]),
+        (&json!(2), &first["expires_at"]),
+        "the first hit decides"
+    );
     let renewed = patch(&server, &[JSON], r#"{"increment": 1, "ttl": 3600}"#).await.json();
     assert!(renewed["expires_at"].as_str() > second["expires_at"].as_str(), "{renewed}");
     server.put_json(A, r#"{"value": {"page": 1}}"#).await;
     let session = patch(&server, &[JSON], r#"{"merge": {"page": 2}, "ttl": 1800}"#).await.json();
     assert!(session["value"]["page"] == 2 && session["expires_at"].is_string(), "{session}");
-    assert_eq!(patch(&server, &[JSON], r#"{"merge": {"page": 3}, "ttl": null}"#).await.json().get("expires_at"), None);
+    assert_eq!(
+        patch(&server, &[JSON], r#"{"merge": {"page": 3}, "ttl": null}"#)
+            .await
+            .json()
+            .get("expires_at"),
+        None
+    );
 }
 
 #[tokio::test]
@@ -81,11 +106,20 @@ async fn a_new_value_can_leave_the_expiry() {
     let expires_at = server.get(A).await.json()["expires_at"].clone();
     let kept = server.call("PUT", A, &[JSON], br#"{"value": 2, "ttl": "keep"}"#).await.json();
     assert_eq!((&kept["value"], &kept["expires_at"]), (&json!(2), &expires_at));
-    let raw = server.call("PUT", &format!("{A}?ttl=keep"), &[("Content-Type", "text/plain")], b"3").await.json();
+    let raw = server
+        .call("PUT", &format!("{A}?ttl=keep"), &[("Content-Type", "text/plain")], b"3")
+        .await
+        .json();
     assert_eq!((&raw["value"], &raw["expires_at"]), (&json!("3"), &expires_at));
     let items = r#"{"items": [{"key": "a", "value": 4, "ttl": "keep"}, {"key": "b", "value": 5, "ttl": 9}]}"#;
-    assert_eq!(server.post_json("/kv-store/v1/kv/batch/", items).await.json()[0]["expires_at"], expires_at);
-    server.call("PUT", A, &[JSON], br#"{"value": 1, "ttl": "forever"}"#).await.problem(400, "bad-body");
+    assert_eq!(
+        server.post_json("/kv-store/v1/kv/batch/", items).await.json()[0]["expires_at"],
+        expires_at
+    );
+    server
+        .call("PUT", A, &[JSON], br#"{"value": 1, "ttl": "forever"}"#)
+        .await
+        .problem(400, "bad-body");
     server.call("PUT", &format!("{A}?ttl=forever"), &[], b"1").await.problem(400, "bad-query");
 }
 
@@ -93,9 +127,16 @@ async fn a_new_value_can_leave_the_expiry() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn of_64_clients_that_count_at_once_each_counts() {
     let server = Server::start().await;
-    let answers = futures_util::future::join_all((0..64).map(|_| patch(&server, &[JSON], r#"{"increment": 1}"#))).await;
-    let mut numbers: Vec<_> =
-        answers.iter().map(|answer| answer.json()["value"].as_i64().unwrap_or_else(|| panic!("{}", answer.text()))).collect();
+    let answers = futures_util::future::join_all(
+        (0..64).map(|_| patch(&server, &[JSON], r#"{"increment": 1}"#)),
+    )
+    .await;
+    let mut numbers: Vec<_> = answers
+        .iter()
+        .map(|answer| {
+            answer.json()["value"].as_i64().unwrap_or_else(|| panic!("{}", answer.text()))
+        })
+        .collect();
     numbers.sort_unstable();
     assert_eq!(numbers, (1..=64).collect::<Vec<_>>());
 }
@@ -106,7 +147,10 @@ async fn the_time_to_live_changes_and_the_value_stays() {
     patch(&server, &[JSON], r#"{"ttl": 5}"#).await.problem(404, "key-not-found");
     server.call("PUT", A, &[("Content-Type", "image/png")], &[0xff, 0]).await;
     let patched = patch(&server, &[JSON], r#"{"ttl": 3600}"#).await.json();
-    assert_eq!((&patched["value"], &patched["content_type"]), (&json!("/wA="), &json!("image/png")));
+    assert_eq!(
+        (&patched["value"], &patched["content_type"]),
+        (&json!("/wA="), &json!("image/png"))
+    );
     assert!(patched["expires_at"].is_string());
     assert_eq!(patch(&server, &[JSON], r#"{"ttl": null}"#).await.json().get("expires_at"), None);
 }
@@ -121,14 +165,20 @@ async fn a_repeat_gets_the_first_answer() {
     assert_eq!((again.status, again.json()), (first.status, first.json()), "with its number");
     assert_eq!(again.header("idempotency-replayed"), Some("true"));
     assert_eq!(server.get(A).await.json()["value"], 42, "it was added once");
-    patch(&server, &once("count"), r#"{"increment": 3}"#).await.problem(422, "idempotency-mismatch");
+    patch(&server, &once("count"), r#"{"increment": 3}"#)
+        .await
+        .problem(422, "idempotency-mismatch");
 
     server.put_json(A, r#"{"value": {"a": 1}}"#).await;
     let etag = server.get(A).await.header("etag").unwrap().to_owned();
     let merge = [MERGE, ("Idempotency-Key", "merge"), ("If-Match", &*etag)];
     let first = patch(&server, &merge, r#"{"b": 2}"#).await;
     let again = patch(&server, &merge, r#"{"b": 2}"#).await;
-    assert_eq!((again.status, again.header("etag")), (200, first.header("etag")), "its condition is not evaluated again");
+    assert_eq!(
+        (again.status, again.header("etag")),
+        (200, first.header("etag")),
+        "its condition is not evaluated again"
+    );
     assert_eq!(again.json().get("value"), None, "the value may have changed since");
 }
 
@@ -163,8 +213,12 @@ async fn what_is_no_patch_is_refused_with_what_is_one() {
     for body in [r#" [{"op": "remove", "path": "/a"}]"#, "null", "2"] {
         patch(&server, &[MERGE], body).await.problem(400, "bad-body");
     }
-    patch(&server, &[JSON, ("If-Match", "\"999\"")], r#"{"increment": 1}"#).await.problem(412, "precondition-failed");
-    patch(&server, &[JSON, ("If-None-Match", "*")], r#"{"increment": 1}"#).await.problem(412, "precondition-failed");
+    patch(&server, &[JSON, ("If-Match", "\"999\"")], r#"{"increment": 1}"#)
+        .await
+        .problem(412, "precondition-failed");
+    patch(&server, &[JSON, ("If-None-Match", "*")], r#"{"increment": 1}"#)
+        .await
+        .problem(412, "precondition-failed");
     assert_eq!(server.get(A).await.json()["version"], 1);
 }
 
@@ -175,11 +229,19 @@ async fn a_short_answer_has_no_value() {
     let put = server.call("PUT", A, &minimal, br#"{"value": {"n": 1}, "ttl": 60}"#).await;
     let patched = patch(&server, &minimal, r#"{"merge": {"n": 2}}"#).await;
     for (answer, status, version) in [(put, 201, 1), (patched, 200, 2)] {
-        assert_eq!((answer.status, answer.header("preference-applied")), (status, Some("return=minimal")));
+        assert_eq!(
+            (answer.status, answer.header("preference-applied")),
+            (status, Some("return=minimal"))
+        );
         let entry = answer.json();
-        assert_eq!((entry.get("value"), &entry["version"], &entry["content_type"]), (None, &json!(version), &json!("application/json")));
+        assert_eq!(
+            (entry.get("value"), &entry["version"], &entry["content_type"]),
+            (None, &json!(version), &json!("application/json"))
+        );
         assert!(entry["expires_at"].is_string() && answer.header("etag").is_some(), "{entry}");
     }
-    let whole = server.call("PUT", A, &[JSON, ("Prefer", "return=representation")], br#"{"value": 3}"#).await;
+    let whole = server
+        .call("PUT", A, &[JSON, ("Prefer", "return=representation")], br#"{"value": 3}"#)
+        .await;
     assert_eq!((whole.header("preference-applied"), &whole.json()["value"]), (None, &json!(3)));
 }

@@ -9,15 +9,27 @@ fn keys(answer: &Answer) -> Vec<String> {
     let page = answer.json();
     let results = page["results"].as_array().unwrap();
     assert_eq!(page["count"], results.len());
-    assert_eq!(page["has_more"].as_bool().unwrap(), page.get("next_cursor").is_some(), "next_cursor is there exactly with has_more");
+    assert_eq!(
+        page["has_more"].as_bool().unwrap(),
+        page.get("next_cursor").is_some(),
+        "next_cursor is there exactly with has_more"
+    );
     results.iter().map(|entry| entry["key"].as_str().unwrap().to_owned()).collect()
 }
 
 async fn filled() -> Server {
     let server = Server::start().await;
-    let items: Vec<Value> =
-        ["a", "b1", "b2", "b3", "c", "é", "x y", "x\"y"].iter().map(|key| json!({"key": key, "value": format!("v-{key}")})).collect();
-    assert_eq!(server.post_json("/kv-store/v1/kv/batch/", &json!({"items": items}).to_string()).await.status, 200);
+    let items: Vec<Value> = ["a", "b1", "b2", "b3", "c", "é", "x y", "x\"y"]
+        .iter()
+        .map(|key| json!({"key": key, "value": format!("v-{key}")}))
+        .collect();
+    assert_eq!(
+        server
+            .post_json("/kv-store/v1/kv/batch/", &json!({"items": items}).to_string())
+            .await
+            .status,
+        200
+    );
     server
 }
 
@@ -46,15 +58,27 @@ async fn ranges_are_inclusive_and_take_every_option() {
         ("?contains=&prefix=c", vec!["c"]),
     ] {
         assert_eq!(keys(&server.get(&format!("/kv-store/v1/kv/{query}")).await), wanted, "{query}");
-        assert_eq!(keys(&server.get(&format!("/kv-store/v1/kv{query}")).await), wanted, "without the slash: {query}");
+        assert_eq!(
+            keys(&server.get(&format!("/kv-store/v1/kv{query}")).await),
+            wanted,
+            "without the slash: {query}"
+        );
     }
 }
 
 #[tokio::test]
 async fn pages_follow_each_other_by_their_cursor() {
     let server = filled().await;
-    for options in ["limit=3", "limit=1&reverse=true", "limit=2&prefix=b", "limit=3&keys_only=true"] {
-        let whole = keys(&server.get(&format!("/kv-store/v1/kv/?{}", options.split_once("&").map_or("", |(_, rest)| rest))).await);
+    for options in ["limit=3", "limit=1&reverse=true", "limit=2&prefix=b", "limit=3&keys_only=true"]
+    {
+        let whole = keys(
+            &server
+                .get(&format!(
+                    "/kv-store/v1/kv/?{}",
+                    options.split_once("&").map_or("", |(_, rest)| rest)
+                ))
+                .await,
+        );
         let mut seen = Vec::new();
         let mut cursor = String::new();
         loop {
@@ -107,7 +131,10 @@ async fn bad_parameters_are_refused() {
     server.get(&format!("/kv-store/v1/kv/?start={long}")).await.problem(400, "bad-query");
     // Reading backwards was advised, and is refused alike.
     for reverse in ["", "&reverse=true"] {
-        let swapped = server.get(&format!("/kv-store/v1/kv/?start=b&end=a{reverse}")).await.problem(400, "bad-query");
+        let swapped = server
+            .get(&format!("/kv-store/v1/kv/?start=b&end=a{reverse}"))
+            .await
+            .problem(400, "bad-query");
         let detail = swapped["detail"].as_str().unwrap();
         assert!(detail.contains("swap them") && !detail.contains("reverse=true"), "{detail}");
     }

@@ -14,10 +14,16 @@ async fn entries_come_in_the_order_of_the_keys() {
     let answer = server.post_json(READ, r#"{"keys": ["b", "none", "a", "b"]}"#).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
     let results = answer.json()["results"].clone();
-    let values: Vec<_> = results.as_array().unwrap().iter().map(|entry| entry["value"].clone()).collect();
+    let values: Vec<_> =
+        results.as_array().unwrap().iter().map(|entry| entry["value"].clone()).collect();
     assert_eq!(values, [json!("2"), json!(null), json!("1"), json!("2")]);
-    assert_eq!(server.post_json("/kv-store/v1/read", r#"{"keys": []}"#).await.json(), json!({"results": []}));
-    let stale = server.call("POST", "/kv-store/v1/read/?consistency=stale", &[], br#"{"keys": ["a"]}"#).await;
+    assert_eq!(
+        server.post_json("/kv-store/v1/read", r#"{"keys": []}"#).await.json(),
+        json!({"results": []})
+    );
+    let stale = server
+        .call("POST", "/kv-store/v1/read/?consistency=stale", &[], br#"{"keys": ["a"]}"#)
+        .await;
     assert!(stale.header("kv-applied-revision").is_some(), "{}", stale.text());
 }
 
@@ -42,6 +48,9 @@ async fn bad_reads_are_refused() {
     assert!(answer.text().contains("1000"), "the limit is named: {}", answer.text());
     assert_eq!(server.post_json(READ, &json!({"keys": keys[1..]}).to_string()).await.status, 200);
     server.post_json(READ, "{\"keys\": [").await.problem(400, "bad-json");
-    server.call("POST", READ, &[("Content-Type", "text/plain")], b"{}").await.problem(415, "unsupported-media-type");
+    server
+        .call("POST", READ, &[("Content-Type", "text/plain")], b"{}")
+        .await
+        .problem(415, "unsupported-media-type");
     server.post_json("/kv-store/v1/read/?limit=1", "{}").await.problem(400, "bad-query");
 }

@@ -24,7 +24,12 @@ async fn entries_come_back_as_they_were() {
     expiring["expires_at"] = "2026-12-01T00:00:00.000000Z".into();
     let items = [entry("a", 9), expiring];
     let answer = server.post_json(RESTORE, &body(0, &items)).await;
-    assert_eq!((answer.status, answer.json()), (200, json!({"count": 2, "applied_revision": 9})), "{}", answer.text());
+    assert_eq!(
+        (answer.status, answer.json()),
+        (200, json!({"count": 2, "applied_revision": 9})),
+        "{}",
+        answer.text()
+    );
     assert_eq!(server.everything().await["results"], json!(items));
     // The same again, by a client that did not see the answer.
     let again = server.post_json("/kv-store/v1/restore", &body(0, &items)).await;
@@ -42,7 +47,10 @@ async fn a_store_that_was_written_to_is_not_restored_into() {
     let before = server.everything().await;
     let answer = server.post_json(RESTORE, &body(0, &[entry("b", 7)])).await;
     let problem = answer.problem(412, "precondition-failed");
-    assert!(problem["detail"].as_str().unwrap().contains("last applied revision is 1, not 0"), "{problem}");
+    assert!(
+        problem["detail"].as_str().unwrap().contains("last applied revision is 1, not 0"),
+        "{problem}"
+    );
     let answer = server.post_json(RESTORE, &body(1, &[entry("b", 7), entry("a", 8)])).await;
     answer.problem(412, "precondition-failed");
     assert_eq!(answer.pointers(), ["/items/1/key"]);
@@ -91,7 +99,10 @@ async fn every_fault_of_an_entry_is_named() {
         ("{}".to_owned(), vec!["/if_applied_revision", "/items"]),
         (body(0, &[]), vec!["/items"]),
         (body(0, &[entry("a", 1), entry("a", 1)]), vec!["/items/1/key"]),
-        (json!({"if_applied_revision": -1, "items": [entry("a", 1)]}).to_string(), vec!["/if_applied_revision"]),
+        (
+            json!({"if_applied_revision": -1, "items": [entry("a", 1)]}).to_string(),
+            vec!["/if_applied_revision"],
+        ),
     ] {
         let answer = server.post_json(RESTORE, &body).await;
         answer.problem(400, "bad-body");

@@ -11,7 +11,10 @@ use crate::support::{Connection, DEADLINE, Mode, Server, Setup, request, within}
 const A: &str = "/kv-store/v1/kv/a/";
 
 async fn with_connections(max_connections: usize) -> Server {
-    let serve = ServeOptions { connections: ConnectionLimit::new(max_connections), ..ServeOptions::default() };
+    let serve = ServeOptions {
+        connections: ConnectionLimit::new(max_connections),
+        ..ServeOptions::default()
+    };
     Server::with(Setup { serve, ..Setup::default() }).await
 }
 
@@ -80,7 +83,10 @@ async fn probes_are_answered_while_requests_are_under_way_on_all_connections() {
     }
     let refused = server.call("PUT", "/kv-store/v1/kv/b/", &[], b"x").await;
     assert_eq!(refused.problem(503, "overloaded")["outcome"], "not_applied");
-    assert_eq!((refused.header("retry-after"), refused.header("connection")), (Some("1"), Some("close")));
+    assert_eq!(
+        (refused.header("retry-after"), refused.header("connection")),
+        (Some("1"), Some("close"))
+    );
     // More than there are places for probes; they only connect.
     let mut idle = Vec::new();
     for _ in 0..100 {
@@ -90,7 +96,12 @@ async fn probes_are_answered_while_requests_are_under_way_on_all_connections() {
         let mut probe = server.connect().await;
         probe.send(&request("GET", path, &[], b"")).await;
         let answer = probe.answer("GET").await;
-        assert_eq!((answer.status, answer.header("connection")), (200, Some("close")), "{path}: {}", answer.text());
+        assert_eq!(
+            (answer.status, answer.header("connection")),
+            (200, Some("close")),
+            "{path}: {}",
+            answer.text()
+        );
         assert!(probe.closed().await.is_empty(), "{path}: one request");
     }
     server.store.set(Mode::Works);
@@ -170,11 +181,20 @@ async fn a_drain_has_an_end() {
 /// A proxy that keeps idle connections for longer sends a write into one that is being closed, and its client gets 502.
 #[test]
 fn idle_connections_outlive_those_of_proxies() {
-    let example = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/nginx/nginx.conf")).unwrap();
-    let kept = example.lines().find_map(|line| line.trim().strip_prefix("keepalive_timeout ")?.strip_suffix("s;")?.parse().ok());
+    let example = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../examples/nginx/nginx.conf"
+    ))
+    .unwrap();
+    let kept = example.lines().find_map(|line| {
+        line.trim().strip_prefix("keepalive_timeout ")?.strip_suffix("s;")?.parse().ok()
+    });
     let kept = Duration::from_secs(kept.expect("the example sets it"));
     // nginx's default, and that of AWS's balancers.
     let longest = kept.max(Duration::from_secs(60));
     let idle = ServeOptions::default().header_timeout;
-    assert!(idle >= longest + Duration::from_secs(15), "kvstore closes an idle connection after {idle:?}, a proxy after {longest:?}");
+    assert!(
+        idle >= longest + Duration::from_secs(15),
+        "kvstore closes an idle connection after {idle:?}, a proxy after {longest:?}"
+    );
 }

@@ -12,7 +12,8 @@ use kvstore_embedded::open_memory_within;
 use kvstore_service::{Budget, Held, Limits, Service, Status, Store, StoreError};
 use kvstore_storage::{Checkpoint, ManualClock};
 use kvstore_types::{
-    Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
+    Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Revision, Timestamp, WriteBatch,
 };
 use serde_json::Value;
 use tokio::{
@@ -39,7 +40,13 @@ pub(crate) struct Setup {
 
 impl Default for Setup {
     fn default() -> Self {
-        Self { token: None, api: ApiOptions::default(), serve: ServeOptions::default(), limits: Limits::default(), budget: 256 << 20 }
+        Self {
+            token: None,
+            api: ApiOptions::default(),
+            serve: ServeOptions::default(),
+            limits: Limits::default(),
+            budget: 256 << 20,
+        }
     }
 }
 
@@ -65,7 +72,8 @@ impl Server {
         let budget = Budget::new(setup.budget);
         let inner = open_memory_within(budget.clone(), clock.clone()).unwrap();
         let store = Arc::new(Faulty { inner, mode: Mutex::new(Mode::Works) });
-        let service = Service::new(store.clone(), budget.clone(), setup.limits).with_clock(clock.clone());
+        let service =
+            Service::new(store.clone(), budget.clone(), setup.limits).with_clock(clock.clone());
         if let Some(token) = setup.token {
             service.known_tokens().set_own(token);
         }
@@ -90,11 +98,20 @@ impl Server {
     }
 
     pub(crate) async fn connect(&self) -> Connection {
-        Connection { stream: within(TcpStream::connect(self.address)).await.unwrap(), buffer: Vec::new() }
+        Connection {
+            stream: within(TcpStream::connect(self.address)).await.unwrap(),
+            buffer: Vec::new(),
+        }
     }
 
     /// Sends one request on a connection of its own.
-    pub(crate) async fn call(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+    pub(crate) async fn call(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> Answer {
         let mut connection = self.connect().await;
         connection.send(&request(method, path, headers, body)).await;
         connection.answer(method).await
@@ -192,13 +209,21 @@ impl Connection {
                 let line = String::from_utf8(self.buffer.drain(..end + 2).collect()).unwrap();
                 return line.trim_end().to_owned();
             }
-            assert!(self.fill().await, "the answer ended early: {:?}", String::from_utf8_lossy(&self.buffer));
+            assert!(
+                self.fill().await,
+                "the answer ended early: {:?}",
+                String::from_utf8_lossy(&self.buffer)
+            );
         }
     }
 
     async fn bytes(&mut self, count: usize) -> Vec<u8> {
         while self.buffer.len() < count {
-            assert!(self.fill().await, "the body ended after {} of {count} bytes", self.buffer.len());
+            assert!(
+                self.fill().await,
+                "the body ended after {} of {count} bytes",
+                self.buffer.len()
+            );
         }
         self.buffer.drain(..count).collect()
     }
@@ -232,7 +257,8 @@ impl Connection {
                 }
             }
         }
-        let length = answer.header("content-length").expect("an answer tells its length").parse().unwrap();
+        let length =
+            answer.header("content-length").expect("an answer tells its length").parse().unwrap();
         answer.body = self.bytes(length).await;
         answer
     }
@@ -262,7 +288,8 @@ impl Answer {
     }
 
     pub(crate) fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error} in {}", self.text()))
+        serde_json::from_slice(&self.body)
+            .unwrap_or_else(|error| panic!("{error} in {}", self.text()))
     }
 
     /// Asserts that this is a problem of this kind, complete; returns it.
@@ -274,7 +301,10 @@ impl Answer {
         assert_eq!(problem["status"], status, "{problem}");
         assert_eq!(problem["type"], format!("urn:kvstore:problem:{slug}"), "{problem}");
         for member in ["title", "detail", "request_id"] {
-            assert!(problem[member].as_str().is_some_and(|text| !text.is_empty()), "{member} in {problem}");
+            assert!(
+                problem[member].as_str().is_some_and(|text| !text.is_empty()),
+                "{member} in {problem}"
+            );
         }
         problem
     }
@@ -328,17 +358,30 @@ impl Faulty {
 
 #[async_trait]
 impl Store for Faulty {
-    async fn read(&self, key: &Key, projection: Projection, consistency: Consistency) -> Result<Option<Entry>, StoreError> {
+    async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> Result<Option<Entry>, StoreError> {
         self.gate().await?;
         self.inner.read(key, projection, consistency).await
     }
 
-    async fn read_many(&self, keys: &[Key], consistency: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    async fn read_many(
+        &self,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
         self.gate().await?;
         self.inner.read_many(keys, consistency).await
     }
 
-    async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError> {
+    async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Held<Page>, StoreError> {
         self.gate().await?;
         self.inner.read_range(scan, consistency).await
     }

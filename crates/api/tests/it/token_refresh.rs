@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_embedded::open_memory_within;
-use kvstore_service::{Budget, Demand, Grant, Limits, NewToken, Reason, Right, Service, Unauthenticated};
+use kvstore_service::{
+    Budget, Demand, Grant, Limits, NewToken, Reason, Right, Service, Unauthenticated,
+};
 use kvstore_storage::{Clock, ManualClock};
 use kvstore_types::{Consistency, Key, Projection, Timestamp};
 use serde_json::json;
@@ -30,7 +32,8 @@ impl Clock for SteppedClock {
 fn nodes(budget: &Budget, clock: &Arc<SteppedClock>) -> [Service; 2] {
     let store = open_memory_within(budget.clone(), Arc::new(ManualClock::at(START))).unwrap();
     [(); 2].map(|()| {
-        let service = Service::new(store.clone(), budget.clone(), Limits::default()).with_clock(clock.clone());
+        let service = Service::new(store.clone(), budget.clone(), Limits::default())
+            .with_clock(clock.clone());
         service.known_tokens().set_own("own");
         service
     })
@@ -39,7 +42,8 @@ fn nodes(budget: &Budget, clock: &Arc<SteppedClock>) -> [Service; 2] {
 /// Makes a token for five minutes.
 async fn new_token(service: &Service, name: String) -> String {
     let grant = Grant { rights: vec![Right::Read], prefixes: vec!["a".repeat(200).into()] };
-    let token = NewToken { name, grants: vec![grant], ttl_seconds: Some(300), requests_per_second: None };
+    let token =
+        NewToken { name, grants: vec![grant], ttl_seconds: Some(300), requests_per_second: None };
     let own = service.known_tokens().caller(Some(b"own")).unwrap();
     service.enter(&own, Demand::Control).unwrap().create_token(token).await.unwrap().1
 }
@@ -69,8 +73,12 @@ async fn tokens_and_links_do_not_outlive_their_end_after_the_clock_was_set() {
     let secret = new_token(&service, "a".into()).await;
     let own = service.known_tokens().caller(Some(b"own")).unwrap();
     let signature = service.enter(&own, Demand::Control).unwrap().sign("/a", 300).unwrap().unwrap();
-    let refusals =
-        || [service.known_tokens().caller(Some(secret.as_bytes())).err(), service.caller_of_link(&["/a".into()], &signature).err()];
+    let refusals = || {
+        [
+            service.known_tokens().caller(Some(secret.as_bytes())).err(),
+            service.caller_of_link(&["/a".into()], &signature).err(),
+        ]
+    };
     assert_eq!(refusals(), [None; 2]);
     clock.0.advance(Duration::from_secs(600));
     service.learn_tokens(Consistency::Linearizable).await;
@@ -82,7 +90,10 @@ async fn metrics_are_served_while_the_tokens_can_not_be_read() {
     let server = start().await;
     let scraper = token(&server, json!({ "name": "m", "grants": [{ "rights": ["read"] }, { "rights": ["metrics"] }], "ttl": 60 })).await;
     let reader = token(&server, json!({ "name": "r", "rights": ["read"] })).await;
-    let link = call(&server, &reader, "POST", "/kv-store/v1/links/", r#"{"path":"/kv-store/v1/access/"}"#).await.json();
+    let link =
+        call(&server, &reader, "POST", "/kv-store/v1/links/", r#"{"path":"/kv-store/v1/access/"}"#)
+            .await
+            .json();
     server.store.set(Mode::Fails(Reason::NoLeader.into()));
     within(async {
         while call(&server, &scraper, "GET", "/kv-store/v1/access/", "").await.status != 503 {
@@ -93,7 +104,11 @@ async fn metrics_are_served_while_the_tokens_can_not_be_read() {
     for (token, status) in [(&*scraper, 200), (&*reader, 503), ("unknown", 503)] {
         assert_eq!(call(&server, token, "GET", "/metrics", "").await.status, status, "{token}");
     }
-    assert_eq!(server.get(link["url"].as_str().unwrap()).await.status, 503, "a link is not called expired");
+    assert_eq!(
+        server.get(link["url"].as_str().unwrap()).await.status,
+        503,
+        "a link is not called expired"
+    );
     server.clock.advance(Duration::from_secs(61));
     assert_eq!(call(&server, &scraper, "GET", "/metrics", "").await.status, 503, "it has expired");
 }

@@ -46,7 +46,13 @@ async fn a_value_is_created_updated_read_and_deleted() {
 async fn any_media_type_but_json_is_the_value_itself() {
     let server = Server::start().await;
     let body = br#"{"value": "x"}"#;
-    for media in ["text/plain", "application/octet-stream", "text/json", "image/png", "application/merge-patch+json"] {
+    for media in [
+        "text/plain",
+        "application/octet-stream",
+        "text/json",
+        "image/png",
+        "application/merge-patch+json",
+    ] {
         server.call("PUT", A, &[("Content-Type", media)], body).await;
         let raw = server.call("GET", A, &[("Accept", "application/octet-stream")], b"").await;
         assert_eq!(raw.body, body, "stored as {media}");
@@ -65,7 +71,10 @@ async fn bytes_that_are_not_text_travel_as_base64() {
     let bytes = [0, 0xff, 0xfe, 1];
     server.call("PUT", A, &[], &bytes).await;
     let read = server.get(A).await.json();
-    assert_eq!((read["value"].as_str(), read["encoding"].as_str()), (Some("AP/+AQ=="), Some("base64")));
+    assert_eq!(
+        (read["value"].as_str(), read["encoding"].as_str()),
+        (Some("AP/+AQ=="), Some("base64"))
+    );
     let raw = server.get("/kv-store/v1/kv/a/?raw=true").await;
     assert_eq!(raw.body, bytes);
     assert_eq!(raw.header("content-type"), Some("application/octet-stream"));
@@ -76,10 +85,18 @@ async fn bytes_that_are_not_text_travel_as_base64() {
 
     server.put_json("/kv-store/v1/kv/b/", r#"{"value": "AP/+AQ==", "encoding": "base64"}"#).await;
     assert_eq!(server.get("/kv-store/v1/kv/b/?raw=true").await.body, bytes);
-    let text = server.call("GET", A, &[("Accept", "application/octet-stream;q=0.5, application/json")], b"").await;
+    let text = server
+        .call("GET", A, &[("Accept", "application/octet-stream;q=0.5, application/json")], b"")
+        .await;
     assert_eq!(text.header("content-type"), Some("application/json"), "the greater weight wins");
-    let text = server.call("GET", "/kv-store/v1/kv/a/?raw=false", &[("Accept", "application/octet-stream")], b"").await;
-    assert_eq!(text.header("content-type"), Some("application/json"), "the parameter wins over Accept");
+    let text = server
+        .call("GET", "/kv-store/v1/kv/a/?raw=false", &[("Accept", "application/octet-stream")], b"")
+        .await;
+    assert_eq!(
+        text.header("content-type"),
+        Some("application/json"),
+        "the parameter wins over Accept"
+    );
 }
 
 #[tokio::test]
@@ -98,16 +115,25 @@ async fn head_has_the_headers_of_get_and_no_body() {
     for path in [A, "/kv-store/v1/kv/a/?raw=true", "/kv-store/v1/kv/?key=a"] {
         let get = server.get(path).await;
         let mut connection = server.connect().await;
-        connection.send(&[request("HEAD", path, &[], b""), request("GET", "/livez", &[], b"")].concat()).await;
+        connection
+            .send(&[request("HEAD", path, &[], b""), request("GET", "/livez", &[], b"")].concat())
+            .await;
         let head = connection.answer("HEAD").await;
         assert_eq!(head.status, 200);
         for (name, value) in &get.headers {
             match head.header(name) {
-                None => assert!(name == "content-length" && !path.contains("raw"), "{name} is missing at {path}"),
+                None => assert!(
+                    name == "content-length" && !path.contains("raw"),
+                    "{name} is missing at {path}"
+                ),
                 Some(same) => assert!(same == value || name == "date", "{name} at {path}"),
             }
         }
-        assert_eq!(connection.answer("GET").await.text(), "ok\n", "nothing follows the head at {path}");
+        assert_eq!(
+            connection.answer("GET").await.text(),
+            "ok\n",
+            "nothing follows the head at {path}"
+        );
     }
     assert_eq!(server.call("HEAD", "/kv-store/v1/kv/none/", &[], b"").await.status, 404);
     let range = server.call("HEAD", "/kv-store/v1/kv/", &[], b"").await;
@@ -165,7 +191,11 @@ async fn keys_with_slashes_dots_and_odd_characters_are_keys() {
             assert_eq!(server.get(location).await.json()["key"], key, "the location of {path}");
         }
         let name = put.header("kv-key").unwrap();
-        assert_eq!(server.get(&format!("/kv-store/v1/kv/?key={name}")).await.json()["key"], key, "the KV-Key of {path}");
+        assert_eq!(
+            server.get(&format!("/kv-store/v1/kv/?key={name}")).await.json()["key"],
+            key,
+            "the KV-Key of {path}"
+        );
     }
     for key in ["é".repeat(255), "😀".repeat(255)] {
         let put = server.put_json("/kv-store/v1/kv/batch/", r#"{"value": "v"}"#).await;
@@ -184,7 +214,10 @@ async fn idempotency_keys_give_the_first_answer_again() {
     server.put(A, "two").await;
     let repeat = server.call("PUT", A, &headers, b"one").await;
     assert_eq!((repeat.status, repeat.json()), (201, first.json()));
-    assert_eq!((first.header("idempotency-replayed"), repeat.header("idempotency-replayed")), (None, Some("true")));
+    assert_eq!(
+        (first.header("idempotency-replayed"), repeat.header("idempotency-replayed")),
+        (None, Some("true"))
+    );
     assert_eq!(server.get(A).await.json()["value"], "two", "the repeat changed nothing");
     server.call("PUT", A, &headers, b"other").await.problem(422, "idempotency-mismatch");
 
@@ -198,16 +231,31 @@ async fn idempotency_keys_give_the_first_answer_again() {
 async fn stale_reads_say_how_far_they_reach() {
     let server = Server::start().await;
     let revision = server.put(A, "x").await.json()["revision"].to_string();
-    for path in ["/kv-store/v1/kv/a/?consistency=stale", "/kv-store/v1/kv/?consistency=stale", "/kv-store/v1/kv/none/?consistency=stale"] {
-        assert_eq!(server.get(path).await.header("kv-applied-revision"), Some(&*revision), "{path}");
+    for path in [
+        "/kv-store/v1/kv/a/?consistency=stale",
+        "/kv-store/v1/kv/?consistency=stale",
+        "/kv-store/v1/kv/none/?consistency=stale",
+    ] {
+        assert_eq!(
+            server.get(path).await.header("kv-applied-revision"),
+            Some(&*revision),
+            "{path}"
+        );
     }
-    assert_eq!(server.get("/kv-store/v1/kv/a/?consistency=linearizable").await.header("kv-applied-revision"), None);
+    assert_eq!(
+        server
+            .get("/kv-store/v1/kv/a/?consistency=linearizable")
+            .await
+            .header("kv-applied-revision"),
+        None
+    );
 }
 
 #[tokio::test]
 async fn a_large_value_comes_back_whole_in_every_form() {
     let server = Server::start().await;
-    let value: Vec<u8> = (0..3_000_000_u32).map(|at| b"abcdefgh\"\n\\0123"[at as usize % 15]).collect();
+    let value: Vec<u8> =
+        (0..3_000_000_u32).map(|at| b"abcdefgh\"\n\\0123"[at as usize % 15]).collect();
     let text = String::from_utf8(value.clone()).unwrap();
     let put = server.call("PUT", A, &[], &value).await;
     assert_eq!((put.status, put.json()["value"].as_str().map(str::len)), (201, Some(text.len())));
@@ -255,7 +303,11 @@ async fn a_chunked_body_is_a_body() {
         body.len()
     );
     connection.send(chunked.as_bytes()).await;
-    assert_eq!(connection.answer("PUT").await.json()["value"], body, "a value may look like a head");
+    assert_eq!(
+        connection.answer("PUT").await.json()["value"],
+        body,
+        "a value may look like a head"
+    );
     connection.send(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n").await;
     connection.send(b"ok").await;
     assert_eq!(connection.answer("PUT").await.json()["value"], "ok");
@@ -266,11 +318,20 @@ async fn a_chunked_body_is_a_body() {
 async fn a_picture_comes_as_one_where_pictures_are_asked_for() {
     let server = Server::start().await;
     server.call("PUT", A, &[("Content-Type", "image/png")], b"\x89PNG").await;
-    for accept in ["image/png", "image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8"] {
+    for accept in ["image/png", "image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8"]
+    {
         let shown = server.call("GET", A, &[("Accept", accept)], b"").await;
-        assert_eq!((shown.header("content-type"), &*shown.body), (Some("image/png"), &b"\x89PNG"[..]), "Accept: {accept}");
+        assert_eq!(
+            (shown.header("content-type"), &*shown.body),
+            (Some("image/png"), &b"\x89PNG"[..]),
+            "Accept: {accept}"
+        );
         let head = server.call("HEAD", A, &[("Accept", accept)], b"").await;
-        assert_eq!((head.header("content-type"), head.header("etag")), (Some("image/png"), shown.header("etag")), "Accept: {accept}");
+        assert_eq!(
+            (head.header("content-type"), head.header("etag")),
+            (Some("image/png"), shown.header("etag")),
+            "Accept: {accept}"
+        );
     }
     assert_eq!(server.call("GET", A, &[("Accept", "*/*")], b"").await.json()["encoding"], "base64");
 }
@@ -282,7 +343,10 @@ async fn a_part_of_a_value_is_given_where_it_is_the_same_still() {
     let raw = format!("{A}?raw=true");
     let whole = server.get(&raw).await;
     let etag = whole.header("etag").unwrap().to_owned();
-    assert_eq!((whole.status, whole.header("accept-ranges"), whole.header("content-range")), (200, Some("bytes"), None));
+    assert_eq!(
+        (whole.status, whole.header("accept-ranges"), whole.header("content-range")),
+        (200, Some("bytes"), None)
+    );
     for (headers, status, body, place) in [
         (vec![("Range", "bytes=2-4")], 206, "234", Some("bytes 2-4/10")),
         (vec![("Range", "bytes=-3"), ("If-Range", &*etag)], 206, "789", Some("bytes 7-9/10")),
@@ -290,8 +354,15 @@ async fn a_part_of_a_value_is_given_where_it_is_the_same_still() {
         (vec![("Range", "bytes=0-1,3-4")], 200, "0123456789", None),
     ] {
         let answer = server.call("GET", &raw, &headers, b"").await;
-        assert_eq!((answer.status, answer.text(), answer.header("content-range")), (status, body.into(), place), "{headers:?}");
-        assert_eq!((answer.header("etag"), answer.header("content-type")), (Some(&*etag), Some("audio/ogg")));
+        assert_eq!(
+            (answer.status, answer.text(), answer.header("content-range")),
+            (status, body.into(), place),
+            "{headers:?}"
+        );
+        assert_eq!(
+            (answer.header("etag"), answer.header("content-type")),
+            (Some(&*etag), Some("audio/ogg"))
+        );
     }
     // A player asks for its type, and for a range.
     let played = server.call("GET", A, &[("Accept", "audio/*"), ("Range", "bytes=0-")], b"").await;
@@ -303,6 +374,7 @@ async fn a_part_of_a_value_is_given_where_it_is_the_same_still() {
     assert_eq!((json.status, json.header("accept-ranges")), (200, None), "JSON comes whole");
     let head = server.call("HEAD", &raw, &[("Range", "bytes=0-1")], b"").await;
     assert_eq!((head.status, head.header("content-length")), (200, Some("10")));
-    let known = server.call("GET", &raw, &[("Range", "bytes=0-1"), ("If-None-Match", &etag)], b"").await;
+    let known =
+        server.call("GET", &raw, &[("Range", "bytes=0-1"), ("If-None-Match", &etag)], b"").await;
     assert_eq!(known.status, 304);
 }

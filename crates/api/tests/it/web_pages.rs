@@ -4,7 +4,8 @@ use kvstore_api::ApiOptions;
 
 use crate::support::{Answer, Server, Setup};
 
-const BROWSER: (&str, &str) = ("Accept", "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8");
+const BROWSER: (&str, &str) =
+    ("Accept", "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8");
 const PAGES: [&str; 3] = ["/", "/kv-store/docs/", "/kv-store/redoc/"];
 
 async fn page(server: &Server, path: &str) -> Answer {
@@ -23,7 +24,8 @@ fn attributes(html: &str, name: &str) -> Vec<String> {
 
 /// Where a relative link of a page leads.
 fn target(page: &str, link: &str) -> String {
-    let (mut folders, mut rest): (Vec<_>, _) = (page.trim_end_matches('/').split('/').collect(), link);
+    let (mut folders, mut rest): (Vec<_>, _) =
+        (page.trim_end_matches('/').split('/').collect(), link);
     while let Some(above) = rest.strip_prefix("../") {
         folders.pop();
         rest = above;
@@ -36,14 +38,18 @@ async fn pages_name_no_other_host_and_what_they_name_is_there() {
     let server = Server::start().await;
     for path in PAGES.into_iter().chain(["/kv-store/admin/"]) {
         let html = page(&server, path).await.text();
-        let links: Vec<_> = ["src", "href"].iter().flat_map(|name| attributes(&html, name)).collect();
+        let links: Vec<_> =
+            ["src", "href"].iter().flat_map(|name| attributes(&html, name)).collect();
         assert!(links.len() >= 4, "{path} names {links:?}");
         for link in links {
             assert!(!link.starts_with('/') && !link.contains(':'), "{path} names {link}");
             assert_eq!(server.get(&target(path, &link)).await.status, 200, "{link} of {path}");
         }
         let outside = html.replace("http://localhost", "");
-        assert!(!outside.contains("http:") && !outside.contains("https:"), "{path} names another host");
+        assert!(
+            !outside.contains("http:") && !outside.contains("https:"),
+            "{path} names another host"
+        );
     }
 }
 
@@ -53,10 +59,19 @@ async fn a_page_may_load_from_this_server_only() {
     for path in PAGES {
         let answer = page(&server, path).await;
         let policy = answer.header("content-security-policy").expect("a policy");
-        for part in ["default-src 'none'", "script-src 'self';", "base-uri 'none'", "form-action 'none'", "frame-ancestors 'none'"] {
+        for part in [
+            "default-src 'none'",
+            "script-src 'self';",
+            "base-uri 'none'",
+            "form-action 'none'",
+            "frame-ancestors 'none'",
+        ] {
             assert!(policy.contains(part), "{path}: {policy} lacks {part}");
         }
-        assert!(!policy.contains("http") && !policy.contains('*') && !policy.contains("unsafe-eval"), "{path}: {policy}");
+        assert!(
+            !policy.contains("http") && !policy.contains('*') && !policy.contains("unsafe-eval"),
+            "{path}: {policy}"
+        );
         // The landing page has no style of its own inside; what other people's scripts need is theirs alone.
         assert_eq!(policy.contains("'unsafe-inline'"), path != "/", "{path}: {policy}");
         assert_eq!(answer.header("x-content-type-options"), Some("nosniff"), "{path}");
@@ -82,11 +97,19 @@ async fn files_have_their_types_and_are_asked_for_once() {
         assert_eq!(answer.header("cache-control"), Some("no-cache"), "{path}");
         let etag = answer.header("etag").expect("an ETag").to_owned();
         let again = server.call("GET", path, &[("If-None-Match", &etag)], b"").await;
-        assert_eq!((again.status, again.header("etag"), again.body.len()), (304, Some(&*etag), 0), "{path}");
+        assert_eq!(
+            (again.status, again.header("etag"), again.body.len()),
+            (304, Some(&*etag), 0),
+            "{path}"
+        );
         let changed = server.call("GET", path, &[("If-None-Match", "\"another\"")], b"").await;
         assert_eq!((changed.status, &changed.body), (200, &answer.body), "{path}");
         let head = server.call("HEAD", path, &[], b"").await;
-        assert_eq!((head.status, head.header("content-type"), head.header("etag")), (200, Some(media), Some(&*etag)), "{path}");
+        assert_eq!(
+            (head.status, head.header("content-type"), head.header("etag")),
+            (200, Some(media), Some(&*etag)),
+            "{path}"
+        );
         assert_eq!(head.header("content-length"), Some(&*answer.body.len().to_string()), "{path}");
     }
 }
@@ -97,17 +120,30 @@ async fn pages_have_one_address_wherever_a_proxy_serves_them() {
     let server = Server::start().await;
     for name in ["admin", "docs", "redoc"] {
         let answer = server.get(&format!("/kv-store/{name}")).await;
-        assert_eq!((answer.status, answer.header("location")), (308, Some(&*format!("{name}/"))), "{name}");
+        assert_eq!(
+            (answer.status, answer.header("location")),
+            (308, Some(&*format!("{name}/"))),
+            "{name}"
+        );
         let page = server.get(&format!("/kv-store/{name}/")).await;
         assert_eq!(page.status, 200, "{name}");
-        assert!(!String::from_utf8_lossy(&page.body).contains("=\"/"), "{name} has a link from the root");
+        assert!(
+            !String::from_utf8_lossy(&page.body).contains("=\"/"),
+            "{name} has a link from the root"
+        );
     }
 }
 
 #[tokio::test]
 async fn pages_take_reads_only() {
     let server = Server::start().await;
-    for path in ["/", "/kv-store/docs/", "/kv-store/redoc/", "/kv-store/schema/", "/kv-store/assets/docs.js"] {
+    for path in [
+        "/",
+        "/kv-store/docs/",
+        "/kv-store/redoc/",
+        "/kv-store/schema/",
+        "/kv-store/assets/docs.js",
+    ] {
         for method in ["PUT", "POST", "DELETE", "PATCH", "OPTIONS"] {
             let answer = server.call(method, path, &[], b"").await;
             answer.problem(405, "method-not-allowed");
@@ -115,7 +151,9 @@ async fn pages_take_reads_only() {
         }
         assert_eq!(server.call("HEAD", path, &[], b"").await.status, 200, "HEAD {path}");
     }
-    for path in ["nothing", "", "../docs.js", "docs.html", "vendor/redoc/LICENSE", "DOCS.JS", "docs.js%00"] {
+    for path in
+        ["nothing", "", "../docs.js", "docs.html", "vendor/redoc/LICENSE", "DOCS.JS", "docs.js%00"]
+    {
         server.get(&format!("/kv-store/assets/{path}")).await.problem(404, "unknown-path");
     }
 }
@@ -140,7 +178,10 @@ async fn the_first_command_is_for_the_host_that_was_asked() {
     let server = Server::with(Setup { api, ..Setup::default() }).await;
     for host in ["localhost:8123", "127.0.0.1:9", "[::1]:8000", "kv.example"] {
         let html = server.call("GET", "/", &[BROWSER, ("Host", host)], b"").await.text();
-        assert!(html.contains(&format!("curl -X PUT http://{host}/kv-store/v1/kv/hello/ ")), "{host}: {html}");
+        assert!(
+            html.contains(&format!("curl -X PUT http://{host}/kv-store/v1/kv/hello/ ")),
+            "{host}: {html}"
+        );
         assert!(!html.contains("{{"), "{host}: a place was left open in {html}");
         assert!(!html.contains("KVSTORE_TOKEN"), "no token is needed");
     }
@@ -149,8 +190,14 @@ async fn the_first_command_is_for_the_host_that_was_asked() {
         answer.problem(421, "wrong-host");
         assert!(!answer.text().contains(host), "{host} is not echoed");
     }
-    let old = server.raw(format!("GET / HTTP/1.0\r\n{}: {}\r\n\r\n", BROWSER.0, BROWSER.1).as_bytes()).await.text();
-    assert!(old.contains("curl -X PUT http://127.0.0.1:8000/kv-store/v1/kv/hello/ "), "HTTP/1.0 has no Host: {old}");
+    let old = server
+        .raw(format!("GET / HTTP/1.0\r\n{}: {}\r\n\r\n", BROWSER.0, BROWSER.1).as_bytes())
+        .await
+        .text();
+    assert!(
+        old.contains("curl -X PUT http://127.0.0.1:8000/kv-store/v1/kv/hello/ "),
+        "HTTP/1.0 has no Host: {old}"
+    );
 }
 
 #[tokio::test]

@@ -28,7 +28,11 @@ pub(super) enum Retention {
 }
 
 /// Scans the archive and updates health. A failed deletion is reported in health and is not an error of the scan.
-pub(super) async fn rescan(context: &Context, store: &Arc<str>, retention: Retention) -> Result<(), ArchiveError> {
+pub(super) async fn rescan(
+    context: &Context,
+    store: &Arc<str>,
+    retention: Retention,
+) -> Result<(), ArchiveError> {
     let mut expected = context.expected.lock().await;
     // These are read before the listing, so that the listing contains this record.
     let (archived, gaps) = {
@@ -39,11 +43,16 @@ pub(super) async fn rescan(context: &Context, store: &Arc<str>, retention: Reten
     let mut scan = Scan::read(&context.archive, context.archive.list_merged().await?).await?;
     let findings = Findings::of(context, &scan, record).await?;
     if retention == Retention::Run {
-        let deleted = if findings.missing.is_empty() { delete_expired(context, store, record, &mut scan).await } else { Ok(()) };
+        let deleted = if findings.missing.is_empty() {
+            delete_expired(context, store, record, &mut scan).await
+        } else {
+            Ok(())
+        };
         if let Err(error) = &deleted {
             tracing::error!(%error, "expired objects could not be deleted from the archive");
         }
-        context.status.lock().retention_problem = deleted.err().map(|error| format!("expired objects cannot be deleted: {error}"));
+        context.status.lock().retention_problem =
+            deleted.err().map(|error| format!("expired objects cannot be deleted: {error}"));
     }
     let mut status = context.status.lock();
     if status.gaps == gaps && !status.has_open_gap {
@@ -62,40 +71,80 @@ pub(super) struct Findings {
 
 impl Findings {
     /// `record` is this store's last archived record.
-    pub(super) async fn of(context: &Context, scan: &Scan, record: RecordId) -> Result<Self, ArchiveError> {
+    pub(super) async fn of(
+        context: &Context,
+        scan: &Scan,
+        record: RecordId,
+    ) -> Result<Self, ArchiveError> {
         let histories = histories(&scan.objects);
         let known: Vec<_> = scan.abandoned().chain(context.source.abandoned()).collect();
-        let abandoned: Vec<_> = histories.iter().map(|history| history.end.last).filter(|end| known.contains(end)).collect();
+        let abandoned: Vec<_> = histories
+            .iter()
+            .map(|history| history.end.last)
+            .filter(|end| known.contains(end))
+            .collect();
         let own = histories.iter().find(|history| history.contains(record));
-        let (ancestry, mut missing) = (Ancestry { history: own, record: record.number, abandoned: &abandoned }, Vec::new());
-        for other in histories.iter().filter(|history| history.end.last != record && !context.is_local(history.end.last)) {
-            missing.extend(ancestry.lacks(&context.archive, other).await?.map(|writes| (writes, other.end.clone())));
+        let (ancestry, mut missing) =
+            (Ancestry { history: own, record: record.number, abandoned: &abandoned }, Vec::new());
+        for other in histories
+            .iter()
+            .filter(|history| history.end.last != record && !context.is_local(history.end.last))
+        {
+            missing.extend(
+                ancestry
+                    .lacks(&context.archive, other)
+                    .await?
+                    .map(|writes| (writes, other.end.clone())),
+            );
         }
         Ok(Self { missing, abandoned })
     }
 
     /// Updates the status from the scan, and returns what later verifications expect to find.
-    pub(super) fn report(self, context: &Context, store: &Arc<str>, scan: &Scan, record: RecordId, status: &mut Status) -> Expected {
+    pub(super) fn report(
+        self,
+        context: &Context,
+        store: &Arc<str>,
+        scan: &Scan,
+        record: RecordId,
+        status: &mut Status,
+    ) -> Expected {
         let histories = histories(&scan.objects);
         let own = histories.iter().find(|history| history.contains(record));
-        let bases: Vec<_> = own.iter().flat_map(|own| own.bases_of(record.number)).filter(|base| scan.defect(base).is_none()).collect();
+        let bases: Vec<_> = own
+            .iter()
+            .flat_map(|own| own.bases_of(record.number))
+            .filter(|base| scan.defect(base).is_none())
+            .collect();
         let manifest = bases.last().and_then(|newest| scan.manifest(newest));
-        let base = bases.first().zip(bases.last()).zip(manifest).map(|((oldest, newest), manifest)| Base {
-            newest: (*newest).clone(),
-            bytes: manifest.bytes(),
-            since: oldest.position.stamp,
-        });
+        let base =
+            bases.first().zip(bases.last()).zip(manifest).map(|((oldest, newest), manifest)| {
+                Base {
+                    newest: (*newest).clone(),
+                    bytes: manifest.bytes(),
+                    since: oldest.position.stamp,
+                }
+            });
         if base.is_none() && status.base.is_some() {
             status.report_deletion();
         }
         let after = base.as_ref().map_or(u64::MAX, |base| base.newest.last.number);
-        let is_unsnapshotted = |object: &&Object| object.last.number > after && object.first() <= record.number;
+        let is_unsnapshotted =
+            |object: &&Object| object.last.number > after && object.first() <= record.number;
         // These are compressed sizes, so the first snapshot after a restart may be late.
-        let log_bytes = own.iter().flat_map(|own| own.objects()).filter(is_unsnapshotted).map(|object| object.bytes).sum();
+        let log_bytes = own
+            .iter()
+            .flat_map(|own| own.objects())
+            .filter(is_unsnapshotted)
+            .map(|object| object.bytes)
+            .sum();
         status.log_bytes = status.log_bytes.max(log_bytes);
         status.set_base(base);
-        status.recorded_keep =
-            own.and_then(|own| own.snapshots().rev().find_map(|snapshot| scan.manifest(snapshot)?.keep())).or(status.recorded_keep);
+        status.recorded_keep = own
+            .and_then(|own| {
+                own.snapshots().rev().find_map(|snapshot| scan.manifest(snapshot)?.keep())
+            })
+            .or(status.recorded_keep);
         status.abandoned = self.abandoned;
         status.loss = own.and_then(|own| scan.loss(own)).map(|loss| {
             tracing::error!(
@@ -104,10 +153,14 @@ impl Findings {
             );
             format!("some earlier moments can't be restored: {loss}; no rule of the bucket may delete by age")
         });
-        let descriptions: Vec<_> = self.missing.iter().map(|(writes, _)| describe(context, writes)).collect();
+        let descriptions: Vec<_> =
+            self.missing.iter().map(|(writes, _)| describe(context, writes)).collect();
         let problem = Some(descriptions.join("; ")).filter(|problem| !problem.is_empty());
         if let Some(problem) = problem.as_ref().filter(|_| problem != status.missing_writes) {
-            tracing::error!(problem, "the archive contains acknowledged writes that this server does not have");
+            tracing::error!(
+                problem,
+                "the archive contains acknowledged writes that this server does not have"
+            );
         }
         status.missing_writes = problem;
         let diverged = self.missing.iter().map(|(_, end)| end.to_string()).collect();
@@ -126,19 +179,39 @@ fn describe(context: &Context, writes: &MissingWrites) -> String {
 }
 
 /// Deletes the expired objects and removes them from the scan. They are removed even after an error, because any of them may be gone.
-async fn delete_expired(context: &Context, store: &str, record: RecordId, scan: &mut Scan) -> Result<(), ArchiveError> {
+async fn delete_expired(
+    context: &Context,
+    store: &str,
+    record: RecordId,
+    scan: &mut Scan,
+) -> Result<(), ArchiveError> {
     let histories = histories(&scan.objects);
-    let Some(own) = histories.iter().find(|history| history.contains(record)) else { return Ok(()) };
+    let Some(own) = histories.iter().find(|history| history.contains(record)) else {
+        return Ok(());
+    };
     let Some(now) = trusted_now(context, own) else { return Ok(()) };
-    let own_manifests =
-        scan.objects.iter().filter(|object| object.is_snapshot() && *object.store == *store).filter_map(|object| scan.manifest(object));
-    let origins = own_manifests.flat_map(|manifest| manifest.origins.clone()).chain(context.source.origins());
+    let own_manifests = scan
+        .objects
+        .iter()
+        .filter(|object| object.is_snapshot() && *object.store == *store)
+        .filter_map(|object| scan.manifest(object));
+    let origins =
+        own_manifests.flat_map(|manifest| manifest.origins.clone()).chain(context.source.origins());
     let stores: Vec<_> = origins.chain([store.to_owned()]).collect();
     let is_whole = |snapshot: &Object| scan.defect(snapshot).is_none();
-    let expired = expired(&histories, &Keeper { record, stores: &stores, now, keep: context.keep(), is_whole: &is_whole });
+    let expired = expired(
+        &histories,
+        &Keeper { record, stores: &stores, now, keep: context.keep(), is_whole: &is_whole },
+    );
     let deleted = scan.delete(&context.archive, &expired, minus(own.written.min(now), DAY)).await;
-    let expired: HashSet<_> = expired.into_iter().map(|object| ptr::from_ref(object).addr()).collect();
-    scan.objects = scan.objects.iter().filter(|object| !expired.contains(&ptr::from_ref(*object).addr())).cloned().collect();
+    let expired: HashSet<_> =
+        expired.into_iter().map(|object| ptr::from_ref(object).addr()).collect();
+    scan.objects = scan
+        .objects
+        .iter()
+        .filter(|object| !expired.contains(&ptr::from_ref(*object).addr()))
+        .cloned()
+        .collect();
     if let objects @ 1.. = deleted? {
         tracing::info!(objects, "expired objects were deleted from the archive");
     }
@@ -153,6 +226,9 @@ fn trusted_now(context: &Context, own: &History<'_>) -> Option<Timestamp> {
     if minus(clock.now(), CLOCK_TRUST_DELAY) >= context.started {
         return Some(now);
     }
-    let settled = own.objects().map(|object| object.written).filter(|written| *written <= minus(own.written, CLOCK_TRUST_DELAY));
+    let settled = own
+        .objects()
+        .map(|object| object.written)
+        .filter(|written| *written <= minus(own.written, CLOCK_TRUST_DELAY));
     settled.max().map(|written| written.min(now))
 }

@@ -20,8 +20,10 @@ impl Backoff {
     pub(super) fn fail(&mut self, context: &Context, least: Duration) -> Option<u64> {
         let every = context.options.every;
         let doubled = RETRY_WAIT_MIN.min(every).saturating_mul(1 << self.failures.min(16));
-        let wait = doubled.min(RETRY_WAIT_MAX).min(every.saturating_mul(WAIT_MAX_FACTOR)).max(least);
-        (self.failures, self.wait) = (self.failures.saturating_add(1), Some((Instant::now(), wait)));
+        let wait =
+            doubled.min(RETRY_WAIT_MAX).min(every.saturating_mul(WAIT_MAX_FACTOR)).max(least);
+        (self.failures, self.wait) =
+            (self.failures.saturating_add(1), Some((Instant::now(), wait)));
         (!context.finish.is_cancelled()).then_some(wait.as_secs())
     }
 

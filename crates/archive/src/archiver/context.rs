@@ -2,7 +2,9 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use kvstore_storage::{ArchiveHealth, ArchiveSource, Budget, Clock, RecordId, background::CheckDatabase};
+use kvstore_storage::{
+    ArchiveHealth, ArchiveSource, Budget, Clock, RecordId, background::CheckDatabase,
+};
 use kvstore_types::{Timestamp, limits::ARCHIVE_KEEP_SECONDS_DEFAULT};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -42,21 +44,47 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub(super) fn new(archive: Archive, source: Arc<dyn ArchiveSource>, options: ArchiverOptions) -> Self {
+    pub(super) fn new(
+        archive: Archive,
+        source: Arc<dyn ArchiveSource>,
+        options: ArchiverOptions,
+    ) -> Self {
         // Health must not show a leader without its archive, before its thread has begun.
-        let status = if source.role() == kvstore_storage::ArchiveRole::Leader { Status::of_session() } else { Status::default() };
+        let status = if source.role() == kvstore_storage::ArchiveRole::Leader {
+            Status::of_session()
+        } else {
+            Status::default()
+        };
         let (expected, finish, abort) = Default::default();
-        Self { archive, source, started: options.clock.now(), options, status: Mutex::new(status), expected, finish, abort }
+        Self {
+            archive,
+            source,
+            started: options.clock.now(),
+            options,
+            status: Mutex::new(status),
+            expected,
+            finish,
+            abort,
+        }
     }
 
     pub(super) fn keep(&self) -> Duration {
-        self.options.keep.or(self.status.lock().recorded_keep).unwrap_or(Duration::from_secs(ARCHIVE_KEEP_SECONDS_DEFAULT))
+        self.options
+            .keep
+            .or(self.status.lock().recorded_keep)
+            .unwrap_or(Duration::from_secs(ARCHIVE_KEEP_SECONDS_DEFAULT))
     }
 
     /// Whether this store's data includes a record.
     pub(super) fn is_local(&self, record: RecordId) -> bool {
-        let is_archived = self.status.lock().archived.is_some_and(|last| last.run == record.run && record.number <= last.number);
-        is_archived || self.source.resume_points().contains(&record) || self.source.read_after(record, 0).is_ok()
+        let is_archived = self
+            .status
+            .lock()
+            .archived
+            .is_some_and(|last| last.run == record.run && record.number <= last.number);
+        is_archived
+            || self.source.resume_points().contains(&record)
+            || self.source.read_after(record, 0).is_ok()
     }
 
     pub(super) fn tick_length(&self) -> Duration {

@@ -36,11 +36,20 @@ impl Expected {
         let mut required = Vec::new();
         if let Some((history, Some(snapshot))) = own {
             let files = scan.manifest(snapshot).into_iter().flat_map(|manifest| &manifest.files);
-            let oldest_file = files.min_by_key(|file| scan.files.by_hash.get(&file.blake3).map(|stored| stored.written));
-            let first_log =
-                history.objects().find(|object| object.is_log() && object.count == 1 && object.last.number > snapshot.last.number);
+            let oldest_file = files.min_by_key(|file| {
+                scan.files.by_hash.get(&file.blake3).map(|stored| stored.written)
+            });
+            let first_log = history.objects().find(|object| {
+                object.is_log() && object.count == 1 && object.last.number > snapshot.last.number
+            });
             required.extend(
-                [Some(snapshot.to_string()), oldest_file.map(|file| file.path()), first_log.map(Object::to_string)].into_iter().flatten(),
+                [
+                    Some(snapshot.to_string()),
+                    oldest_file.map(|file| file.path()),
+                    first_log.map(Object::to_string),
+                ]
+                .into_iter()
+                .flatten(),
             );
         }
         let mut run_ends = HashMap::new();
@@ -48,12 +57,25 @@ impl Expected {
             let end = run_ends.entry(object.last.run).or_default();
             *end = object.last.number.max(*end);
         }
-        let last_log = scan.objects.iter().find(|object| object.store == *store && object.is_log() && object.has(record));
-        let other = scan.objects.iter().filter(|object| object.store != *store).max_by_key(|object| (object.written, object.last.number));
+        let last_log = scan
+            .objects
+            .iter()
+            .find(|object| object.store == *store && object.is_log() && object.has(record));
+        let other = scan
+            .objects
+            .iter()
+            .filter(|object| object.store != *store)
+            .max_by_key(|object| (object.written, object.last.number));
         Self {
             required,
             diverged,
-            stores: scan.objects.iter().map(|object| &object.store).chain([store]).cloned().collect(),
+            stores: scan
+                .objects
+                .iter()
+                .map(|object| &object.store)
+                .chain([store])
+                .cloned()
+                .collect(),
             log_from: last_log.map_or(record.number + 1, Object::first),
             other_log: other.map(|object| (Arc::clone(&object.store), object.last.number + 1)),
             run_ends,

@@ -38,10 +38,12 @@ struct Follower<'a> {
 pub(super) async fn follow(context: &Context, store: &Arc<str>, cursor: Cursor) {
     let period = context.options.every - (context.options.every / 4).min(UPLOAD_TIME_MAX);
     let mut follower = Follower { context, store, cursor, note_failed: false, memory: None };
-    let (began, mut last_upload, mut backoff) = (Instant::now(), None::<Instant>, Backoff::default());
+    let (began, mut last_upload, mut backoff) =
+        (Instant::now(), None::<Instant>, Backoff::default());
     loop {
         // In this order: what is seen to be archived was written before.
-        let (is_finishing, looked, written_bytes) = (context.finish.is_cancelled(), Instant::now(), context.source.written_bytes());
+        let (is_finishing, looked, written_bytes) =
+            (context.finish.is_cancelled(), Instant::now(), context.source.written_bytes());
         let (end, archived) = (context.source.end().0.number, follower.cursor.0.number);
         let is_due = {
             let mut status = context.status.lock();
@@ -53,7 +55,8 @@ pub(super) async fn follow(context: &Context, store: &Arc<str>, cursor: Cursor) 
             }
             // Log without a snapshot restores nothing, and would keep a place from being empty: a small store's snapshot goes first.
             let last = last_upload.or(status.base.is_none().then_some(began));
-            let has_gathered = written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;
+            let has_gathered =
+                written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;
             is_finishing
                 || has_gathered
                 || status.awaited > archived
@@ -64,7 +67,8 @@ pub(super) async fn follow(context: &Context, store: &Arc<str>, cursor: Cursor) 
             match follower.upload_until(end).await {
                 Ok(()) => {
                     let mut status = context.status.lock();
-                    (status.caught_up, status.archived_bytes) = (Some(looked), status.archived_bytes.max(written_bytes));
+                    (status.caught_up, status.archived_bytes) =
+                        (Some(looked), status.archived_bytes.max(written_bytes));
                     (last_upload, backoff) = (Some(looked), Backoff::default());
                     continue;
                 }
@@ -99,13 +103,22 @@ impl Follower<'_> {
         // Records and their compressed form are in memory together.
         let bytes_max = LOG_OBJECT_BYTES.min(options.budget.limit() / 8);
         self.memory = self.memory.take().or_else(|| options.budget.reserve(2 * bytes_max));
-        let records = match source.read_after(self.cursor.0, if self.memory.is_some() { bytes_max } else { LOG_OBJECT_BYTES_MIN }) {
+        let records = match source.read_after(
+            self.cursor.0,
+            if self.memory.is_some() { bytes_max } else { LOG_OBJECT_BYTES_MIN },
+        ) {
             Ok(records) => records,
-            Err(error @ (EngineError::Purged | EngineError::Damaged(_))) => return self.mark_gap(&error).await,
+            Err(error @ (EngineError::Purged | EngineError::Damaged(_))) => {
+                return self.mark_gap(&error).await;
+            }
             Err(error) => return Err(ArchiveError::local(error)),
         };
-        let bytes: u64 = records.iter().map(|record| (record.heads.len() + record.values.len()) as u64).sum();
-        let Some((object, mut contents)) = log_object::encode(self.store, self.cursor, records)? else { return Ok(()) };
+        let bytes: u64 =
+            records.iter().map(|record| (record.heads.len() + record.values.len()) as u64).sum();
+        let Some((object, mut contents)) = log_object::encode(self.store, self.cursor, records)?
+        else {
+            return Ok(());
+        };
         contents.shrink_to_fit();
         if let Some(memory) = self.memory.as_mut().filter(|_| bytes < bytes_max) {
             // There is no backlog, so only the compressed object needs memory until it has been sent.
@@ -142,7 +155,8 @@ impl Follower<'_> {
         self.context.archive.put(marker.to_string(), Bytes::new()).await?;
         {
             let mut status = self.context.status.lock();
-            (status.has_open_gap, status.gaps, status.archived_bytes) = (false, status.gaps + 1, written_bytes);
+            (status.has_open_gap, status.gaps, status.archived_bytes) =
+                (false, status.gaps + 1, written_bytes);
         }
         self.advance(&marker);
         Ok(())

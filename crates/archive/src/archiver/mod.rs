@@ -58,19 +58,30 @@ impl Archiver {
     ///
     /// # Errors
     /// At the first start: the storage refuses or does not answer, or the place holds another store.
-    pub async fn start(archive: Archive, source: Arc<dyn ArchiveSource>, options: ArchiverOptions) -> Result<Self, ArchiveError> {
+    pub async fn start(
+        archive: Archive,
+        source: Arc<dyn ArchiveSource>,
+        options: ArchiverOptions,
+    ) -> Result<Self, ArchiveError> {
         if archive.is_new_to(&*source) {
             adopt(&archive, &*source).await?;
         }
         status::describe_metrics();
-        let (context, runtime, (end, ended)) = (Arc::new(Context::new(archive, source, options)), Handle::current(), oneshot::channel());
+        let (context, runtime, (end, ended)) = (
+            Arc::new(Context::new(archive, source, options)),
+            Handle::current(),
+            oneshot::channel(),
+        );
         let own = Arc::clone(&context);
         // Reading, compressing and signing would hold up the requests of an async worker.
         let work = move || {
             runtime.block_on(run(own));
             let _ = end.send(());
         };
-        std::thread::Builder::new().name("archive".into()).spawn(work).map_err(ArchiveError::local)?;
+        std::thread::Builder::new()
+            .name("archive".into())
+            .spawn(work)
+            .map_err(ArchiveError::local)?;
         Ok(Self { _abort: context.abort.clone().drop_guard(), context, ended })
     }
 
@@ -124,7 +135,10 @@ pub async fn admits(archive: &Archive, names: &[String]) -> Result<(), ArchiveEr
     resume::refuse_other_store(archive, &objects, names)
 }
 
-async fn refuse_other_application(archive: &Archive, objects: &[Object]) -> Result<(), ArchiveError> {
+async fn refuse_other_application(
+    archive: &Archive,
+    objects: &[Object],
+) -> Result<(), ArchiveError> {
     if objects.is_empty() && archive.has_files().await? && !archive.exists(LABEL).await? {
         return Err(ArchiveError::Refused(format!(
             "{} is not a kvstore archive, but it already contains objects under files/; set --archive to an unused path",
@@ -193,12 +207,21 @@ async fn session(context: &Arc<Context>, store: Arc<str>) -> SessionEnd {
     let work = async {
         let cursor = cancel.run_until_cancelled(resume(context, &store)).await?;
         let log = async {
-            let finished = cancel.run_until_cancelled(follow(context, &store, cursor).then(|()| verify_before_exit(context, &store))).await;
+            let finished = cancel
+                .run_until_cancelled(
+                    follow(context, &store, cursor).then(|()| verify_before_exit(context, &store)),
+                )
+                .await;
             cancel.cancel();
             finished
         };
         // A snapshot is waited for: it holds a checkpoint, and the store.
-        tokio::join!(log, keep_snapshots(context, &store, &cancel), cancel.run_until_cancelled(keep_verifying(context, &store))).0
+        tokio::join!(
+            log,
+            keep_snapshots(context, &store, &cancel),
+            cancel.run_until_cancelled(keep_verifying(context, &store))
+        )
+        .0
     };
     let watch = async {
         while !cancel.is_cancelled() && context.source.role() != ArchiveRole::Follower {

@@ -57,7 +57,10 @@ async fn attempt(context: &Context, store: &Arc<str>) -> Result<Cursor, ArchiveE
     let is_emptied = objects.is_empty() && !archive.exists(LABEL).await?;
     if is_emptied && archive.is_directory() {
         let advice = "mount it, or to begin again remove the file ARCHIVE from the data directory and restart";
-        return Err(ArchiveError::Refused(format!("{} is empty, though this store's archive was begun there; {advice}", archive.place())));
+        return Err(ArchiveError::Refused(format!(
+            "{} is empty, though this store's archive was begun there; {advice}",
+            archive.place()
+        )));
     }
     refuse_other_store(archive, &objects, &names(store, source))?;
     if is_emptied {
@@ -72,7 +75,8 @@ async fn attempt(context: &Context, store: &Arc<str>) -> Result<Cursor, ArchiveE
     // A start must not set the lag back, or a server that restarts often would never raise the alert.
     let lacks_since = first_write_after(context, cursor.0).unwrap_or(Some(cursor.1.stamp));
     let mut status = context.status.lock();
-    status.caught_up = Some(lacks_since.map_or_else(Instant::now, |time| instant_of(context, time)));
+    status.caught_up =
+        Some(lacks_since.map_or_else(Instant::now, |time| instant_of(context, time)));
     (status.archived, status.log_problem) = (Some(cursor.0), None);
     *expected = findings.report(context, store, &scan, cursor.0, &mut status);
     if let Some(time) = restorable_until(&scan, cursor.0).filter(|_| status.base.is_none()) {
@@ -80,9 +84,19 @@ async fn attempt(context: &Context, store: &Arc<str>) -> Result<Cursor, ArchiveE
     }
     let store = &**store;
     if scan.objects.is_empty() {
-        tracing::info!(place = archive.place(), store, record = cursor.0.number, "a new archive is begun");
+        tracing::info!(
+            place = archive.place(),
+            store,
+            record = cursor.0.number,
+            "a new archive is begun"
+        );
     } else {
-        tracing::info!(place = archive.place(), store, record = cursor.0.number, "the archive goes on");
+        tracing::info!(
+            place = archive.place(),
+            store,
+            record = cursor.0.number,
+            "the archive goes on"
+        );
     }
     Ok(cursor)
 }
@@ -95,7 +109,10 @@ fn restorable_until(scan: &Scan, record: RecordId) -> Option<Timestamp> {
     Some(last.or_else(|| own.objects().next().map(Object::lowest))?.stamp)
 }
 
-fn first_write_after(context: &Context, record: RecordId) -> Result<Option<Timestamp>, EngineError> {
+fn first_write_after(
+    context: &Context,
+    record: RecordId,
+) -> Result<Option<Timestamp>, EngineError> {
     let records = context.source.read_after(record, FIRST_WRITE_BYTES_MAX)?;
     Ok(records.iter().find_map(|record| Some(record.position?.stamp)))
 }
@@ -104,15 +121,26 @@ fn first_write_after(context: &Context, record: RecordId) -> Result<Option<Times
 fn instant_of(context: &Context, time: Timestamp) -> Instant {
     let micros = context.options.clock.now().as_micros().saturating_sub(time.as_micros());
     // A store without a write has no time.
-    let age = Duration::from_micros(if time == Timestamp::ZERO { 0 } else { micros.try_into().unwrap_or_default() });
+    let age = Duration::from_micros(if time == Timestamp::ZERO {
+        0
+    } else {
+        micros.try_into().unwrap_or_default()
+    });
     Instant::now().checked_sub(age).unwrap_or_else(Instant::now)
 }
 
 /// Refuses a place that has objects, and none of this store or of one that it was made from.
-pub(super) fn refuse_other_store(archive: &Archive, objects: &[Object], names: &[String]) -> Result<(), ArchiveError> {
+pub(super) fn refuse_other_store(
+    archive: &Archive,
+    objects: &[Object],
+    names: &[String],
+) -> Result<(), ArchiveError> {
     match objects.iter().map(|object| object.written).max() {
         Some(written) if !objects.iter().any(|object| is_of(object, names)) => {
-            Err(ArchiveError::OtherStore { place: archive.place().to_owned(), written: time_text(written) })
+            Err(ArchiveError::OtherStore {
+                place: archive.place().to_owned(),
+                written: time_text(written),
+            })
         }
         _ => Ok(()),
     }
@@ -129,7 +157,11 @@ fn is_of(object: &Object, names: &[String]) -> bool {
 
 /// The last record that both the archive and the log have. Without one, the end of what this store archived before, so that the gap after it
 /// is marked; without that, the end of the log.
-fn find_cursor(objects: &[Object], store: &str, source: &dyn ArchiveSource) -> Result<Cursor, ArchiveError> {
+fn find_cursor(
+    objects: &[Object],
+    store: &str,
+    source: &dyn ArchiveSource,
+) -> Result<Cursor, ArchiveError> {
     let (end, names) = (source.end(), names(store, source));
     let mut run_ends: BTreeMap<u64, &Object> = BTreeMap::new();
     for object in objects.iter().filter(|object| is_of(object, &names)) {
@@ -139,9 +171,16 @@ fn find_cursor(objects: &[Object], store: &str, source: &dyn ArchiveSource) -> R
         }
     }
     // Only the ends of objects are gone on from in a cluster, whose records may lack a position.
-    let known = |point: RecordId| objects.iter().filter(|object| object.has(point)).min_by_key(|object| object.last.number);
-    let points: Vec<_> = source.resume_points().into_iter().filter_map(|point| Some((point, known(point)?.position))).collect();
-    let mut cursors: Vec<Cursor> = run_ends.values().map(|object| (object.last, object.position)).chain(points).collect();
+    let known = |point: RecordId| {
+        objects.iter().filter(|object| object.has(point)).min_by_key(|object| object.last.number)
+    };
+    let points: Vec<_> = source
+        .resume_points()
+        .into_iter()
+        .filter_map(|point| Some((point, known(point)?.position)))
+        .collect();
+    let mut cursors: Vec<Cursor> =
+        run_ends.values().map(|object| (object.last, object.position)).chain(points).collect();
     cursors.sort_by_key(|(record, _)| Reverse(record.number));
     for cursor in &cursors {
         match source.read_after(cursor.0, 0) {
@@ -151,8 +190,15 @@ fn find_cursor(objects: &[Object], store: &str, source: &dyn ArchiveSource) -> R
         }
     }
     // An origin's later records are not part of this store. Marking the gap after them would hide that this store lacks them.
-    let is_inherited = |object: &&Object| source.inherited_until(&object.store).is_some_and(|last| object.last.number <= last);
-    let other_ends = run_ends.values().copied().filter(|object| source.inherited_until(&object.store).is_none());
-    let before_end = other_ends.chain(objects.iter().filter(is_inherited)).filter(|object| object.last.number < end.0.number);
-    Ok(before_end.max_by_key(|object| (object.written, object.last.number)).map_or(end, |object| (object.last, object.position)))
+    let is_inherited = |object: &&Object| {
+        source.inherited_until(&object.store).is_some_and(|last| object.last.number <= last)
+    };
+    let other_ends =
+        run_ends.values().copied().filter(|object| source.inherited_until(&object.store).is_none());
+    let before_end = other_ends
+        .chain(objects.iter().filter(is_inherited))
+        .filter(|object| object.last.number < end.0.number);
+    Ok(before_end
+        .max_by_key(|object| (object.written, object.last.number))
+        .map_or(end, |object| (object.last, object.position)))
 }

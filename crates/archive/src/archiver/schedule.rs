@@ -22,8 +22,9 @@ use crate::{
     error::ArchiveError,
     history::minus,
     limits::{
-        CLOCK_TRUST_DELAY, DAY, SCAN_INTERVAL_MAX, SCAN_RETRY_WAIT_MIN, SNAPSHOT_INTERVAL_MIN, SNAPSHOT_LOG_BYTES_MAX,
-        SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_LOG_FACTOR, SNAPSHOT_RETRY_WAIT_MAX,
+        CLOCK_TRUST_DELAY, DAY, SCAN_INTERVAL_MAX, SCAN_RETRY_WAIT_MIN, SNAPSHOT_INTERVAL_MIN,
+        SNAPSHOT_LOG_BYTES_MAX, SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_LOG_FACTOR,
+        SNAPSHOT_RETRY_WAIT_MAX,
     },
 };
 
@@ -34,9 +35,17 @@ enum Trigger {
 }
 
 /// Runs until it is cancelled and has released its checkpoint.
-pub(super) async fn keep_snapshots(context: &Arc<Context>, store: &Arc<str>, cancel: &CancellationToken) {
+pub(super) async fn keep_snapshots(
+    context: &Arc<Context>,
+    store: &Arc<str>,
+    cancel: &CancellationToken,
+) {
     let (mut backoff, mut events, mut is_confirmed) = (Backoff::default(), (0, 0), true);
-    let mut scans = PeriodicScans { last: context.options.clock.now(), retry_wait: SCAN_RETRY_WAIT_MIN, has_failed: false };
+    let mut scans = PeriodicScans {
+        last: context.options.clock.now(),
+        retry_wait: SCAN_RETRY_WAIT_MIN,
+        has_failed: false,
+    };
     let mut size_triggered_at = Timestamp::ZERO;
     while !cancel.is_cancelled() {
         let latest_events = {
@@ -51,11 +60,14 @@ pub(super) async fn keep_snapshots(context: &Arc<Context>, store: &Arc<str>, can
         let (began, now) = (Instant::now(), context.options.clock.now());
         let step = if !backoff.is_over(context) {
             None
-        } else if let Some(trigger) = snapshot_trigger(context, store, minus(now, SNAPSHOT_INTERVAL_MIN) >= size_triggered_at) {
+        } else if let Some(trigger) =
+            snapshot_trigger(context, store, minus(now, SNAPSHOT_INTERVAL_MIN) >= size_triggered_at)
+        {
             let taken = take_snapshot(context, store, cancel).await;
             if taken.is_ok() {
                 is_confirmed = false;
-                size_triggered_at = if trigger == Trigger::LogSize { now } else { size_triggered_at };
+                size_triggered_at =
+                    if trigger == Trigger::LogSize { now } else { size_triggered_at };
             }
             Some(taken)
         } else if !is_confirmed && !context.finish.is_cancelled() {
@@ -74,7 +86,11 @@ pub(super) async fn keep_snapshots(context: &Arc<Context>, store: &Arc<str>, can
             Some(Ok(())) => context.status.lock().snapshot_problem = None,
             Some(Err(error)) => {
                 // Reading all tables again and again would take the disk from requests.
-                let least = if backoff.failures() == 0 { Duration::ZERO } else { began.elapsed().min(SNAPSHOT_RETRY_WAIT_MAX) };
+                let least = if backoff.failures() == 0 {
+                    Duration::ZERO
+                } else {
+                    began.elapsed().min(SNAPSHOT_RETRY_WAIT_MAX)
+                };
                 if let Some(next_try_in_seconds) = backoff.fail(context, least) {
                     tracing::error!(%error, next_try_in_seconds, "an archive snapshot failed; the earlier snapshots are unchanged");
                 }
@@ -96,16 +112,24 @@ impl PeriodicScans {
         let now = context.options.clock.now();
         let is_failing = {
             let status = context.status.lock();
-            self.has_failed || snapshots_fail || status.log_problem.is_some() || status.retention_problem.is_some()
+            self.has_failed
+                || snapshots_fail
+                || status.log_problem.is_some()
+                || status.retention_problem.is_some()
         };
         let is_trusted = |time| minus(time, CLOCK_TRUST_DELAY) >= context.started;
-        let is_due = minus(now, if is_failing { self.retry_wait } else { SCAN_INTERVAL_MAX }) >= self.last;
+        let is_due =
+            minus(now, if is_failing { self.retry_wait } else { SCAN_INTERVAL_MAX }) >= self.last;
         if context.finish.is_cancelled() || !(is_due || is_trusted(now) && !is_trusted(self.last)) {
             return;
         }
         // Uploads and verifications already report an unavailable object store.
         self.has_failed = rescan(context, store, Retention::Run).await.is_err();
-        self.retry_wait = if is_failing { (self.retry_wait * 2).min(SCAN_INTERVAL_MAX) } else { SCAN_RETRY_WAIT_MIN };
+        self.retry_wait = if is_failing {
+            (self.retry_wait * 2).min(SCAN_INTERVAL_MAX)
+        } else {
+            SCAN_RETRY_WAIT_MIN
+        };
         self.last = now;
     }
 }
@@ -114,10 +138,18 @@ impl PeriodicScans {
 async fn confirm(context: &Context, store: &Arc<str>) -> Result<(), ArchiveError> {
     rescan(context, store, Retention::Run).await?;
     let exists = context.status.lock().base.is_some();
-    if exists { Ok(()) } else { Err(ArchiveError::Missing("the snapshot that was just stored, or the log after it,".into())) }
+    if exists {
+        Ok(())
+    } else {
+        Err(ArchiveError::Missing("the snapshot that was just stored, or the log after it,".into()))
+    }
 }
 
-fn snapshot_trigger(context: &Context, store: &Arc<str>, allows_size_trigger: bool) -> Option<Trigger> {
+fn snapshot_trigger(
+    context: &Context,
+    store: &Arc<str>,
+    allows_size_trigger: bool,
+) -> Option<Trigger> {
     let (end, now) = (context.source.end().0.number, context.options.clock.wall());
     let status = context.status.lock();
     let Some(base) = &status.base else { return (!status.has_open_gap).then_some(Trigger::Other) };
@@ -125,11 +157,16 @@ fn snapshot_trigger(context: &Context, store: &Arc<str>, allows_size_trigger: bo
         return None;
     }
     // One that was taken by a clock far ahead counts as old.
-    let is_old = base.newest.taken().is_some_and(|taken| taken <= minus(now, DAY) || now <= minus(taken, DAY));
-    let is_outdated = end > base.newest.last.number && is_old || status.log_bytes >= SNAPSHOT_LOG_BYTES_MAX;
+    let is_old = base
+        .newest
+        .taken()
+        .is_some_and(|taken| taken <= minus(now, DAY) || now <= minus(taken, DAY));
+    let is_outdated =
+        end > base.newest.last.number && is_old || status.log_bytes >= SNAPSHOT_LOG_BYTES_MAX;
     if is_outdated || base.newest.store != *store || status.is_snapshot_requested() {
         return Some(Trigger::Other);
     }
-    let is_large = status.log_bytes >= base.bytes.saturating_mul(SNAPSHOT_LOG_FACTOR).max(SNAPSHOT_LOG_BYTES_MIN);
+    let is_large = status.log_bytes
+        >= base.bytes.saturating_mul(SNAPSHOT_LOG_FACTOR).max(SNAPSHOT_LOG_BYTES_MIN);
     (is_large && allows_size_trigger).then_some(Trigger::LogSize)
 }

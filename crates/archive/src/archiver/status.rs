@@ -18,8 +18,16 @@ const PROBLEM: &str = "kvstore_archive_problem";
 const LAST_SNAPSHOT: &str = "kvstore_archive_last_snapshot_timestamp_seconds";
 
 /// The names of the problems in health and in the metric, in the order of [`Status::problems`].
-const PROBLEM_KINDS: [&str; 8] =
-    ["upload", "snapshot", "verification", "slow", "no_snapshot", "objects_lost", "missing_writes", "retention"];
+const PROBLEM_KINDS: [&str; 8] = [
+    "upload",
+    "snapshot",
+    "verification",
+    "slow",
+    "no_snapshot",
+    "objects_lost",
+    "missing_writes",
+    "retention",
+];
 const DELETED: &str = "objects that a restore needs were deleted from the archive, so earlier points in time may be lost. A new snapshot \
     replaces them. Remove the lifecycle rule or job that deleted them. For a directory, check that it is mounted";
 
@@ -80,7 +88,8 @@ impl Status {
     }
 
     pub(super) fn set_base(&mut self, base: Option<Base>) {
-        self.baseless_since = if base.is_some() { None } else { self.baseless_since.or(self.caught_up) };
+        self.baseless_since =
+            if base.is_some() { None } else { self.baseless_since.or(self.caught_up) };
         self.base = base;
     }
 
@@ -90,7 +99,9 @@ impl Status {
 
     pub(super) fn report_deletion(&mut self) {
         if !self.is_deletion_recent() {
-            tracing::error!("objects that a restore needs were deleted from the archive; a new snapshot will replace them");
+            tracing::error!(
+                "objects that a restore needs were deleted from the archive; a new snapshot will replace them"
+            );
         }
         self.deletion_found = Some(Instant::now());
     }
@@ -102,11 +113,21 @@ impl Status {
     /// `end`: the last record of the store.
     pub(super) fn health(&self, end: u64, every: Duration) -> Option<ArchiveHealth> {
         let (began, caught_up) = self.began.zip(self.caught_up)?;
-        let lag = self.archived.is_none_or(|archived| archived.number < end).then(|| caught_up.elapsed());
-        let behind = self.baseless_since.map(|since| since.elapsed()).max(lag).map(|behind| behind.max(Duration::from_nanos(1)));
-        let is_slow = self.log_problem.is_none() && lag.is_some_and(|lag| lag.min(began.elapsed()) > every + LAG_MAX);
+        let lag =
+            self.archived.is_none_or(|archived| archived.number < end).then(|| caught_up.elapsed());
+        let behind = self
+            .baseless_since
+            .map(|since| since.elapsed())
+            .max(lag)
+            .map(|behind| behind.max(Duration::from_nanos(1)));
+        let is_slow = self.log_problem.is_none()
+            && lag.is_some_and(|lag| lag.min(began.elapsed()) > every + LAG_MAX);
         let (mut problem_kinds, mut descriptions) = (Vec::new(), Vec::new());
-        for (kind, description) in PROBLEM_KINDS.into_iter().zip(self.problems(is_slow)).filter_map(|(kind, text)| Some((kind, text?))) {
+        for (kind, description) in PROBLEM_KINDS
+            .into_iter()
+            .zip(self.problems(is_slow))
+            .filter_map(|(kind, text)| Some((kind, text?)))
+        {
             problem_kinds.push(kind);
             if !descriptions.contains(&description) {
                 descriptions.push(description);
@@ -126,9 +147,9 @@ impl Status {
         let no_snapshot = match (&self.base, self.archived) {
             (Some(_), _) => None,
             (None, None) => Some("the archive has not been listed yet"),
-            (None, _) if self.has_open_gap || self.gaps > 0 => {
-                Some("the archive has a gap: later writes can't be restored until a snapshot is whole")
-            }
+            (None, _) if self.has_open_gap || self.gaps > 0 => Some(
+                "the archive has a gap: later writes can't be restored until a snapshot is whole",
+            ),
             (None, _) => Some("nothing can be restored until the first snapshot is whole"),
         };
         [
@@ -143,14 +164,22 @@ impl Status {
         ]
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "gauges are floating point; bytes and seconds below 2^53 are exact")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "gauges are floating point; bytes and seconds below 2^53 are exact"
+    )]
     pub(super) fn publish_metrics(&self, health: Option<&ArchiveHealth>, written_bytes: u64) {
         for kind in PROBLEM_KINDS {
-            gauge!(PROBLEM, "kind" => kind).set(u8::from(health.is_some_and(|health| health.problem_kinds.contains(&kind))));
+            gauge!(PROBLEM, "kind" => kind)
+                .set(u8::from(health.is_some_and(|health| health.problem_kinds.contains(&kind))));
         }
         let behind = health.map(|health| health.behind).unwrap_or_default();
         gauge!(BEHIND_SECONDS).set(behind.as_secs_f64());
-        gauge!(BEHIND_BYTES).set(if behind.is_zero() { 0.0 } else { written_bytes.saturating_sub(self.archived_bytes) as f64 });
+        gauge!(BEHIND_BYTES).set(if behind.is_zero() {
+            0.0
+        } else {
+            written_bytes.saturating_sub(self.archived_bytes) as f64
+        });
         if let Some(taken) = self.base.as_ref().and_then(|base| base.newest.taken()) {
             gauge!(LAST_SNAPSHOT).set(taken.whole_seconds() as f64);
         }
@@ -163,8 +192,14 @@ pub(super) fn describe_metrics() {
         "How long the archive has been missing writes or a snapshot that a restore needs. 0 if it is up to date, and on followers."
     );
     describe_gauge!(BEHIND_BYTES, "Size of the log written since startup and not yet archived.");
-    describe_gauge!(LAST_SNAPSHOT, "Unix time of the newest archive snapshot, or 0 if there is none.");
-    describe_gauge!(PROBLEM, "1 while the archive has a problem of this kind. The health field `archive.problem` describes it.");
+    describe_gauge!(
+        LAST_SNAPSHOT,
+        "Unix time of the newest archive snapshot, or 0 if there is none."
+    );
+    describe_gauge!(
+        PROBLEM,
+        "1 while the archive has a problem of this kind. The health field `archive.problem` describes it."
+    );
     describe_counter!(
         REQUESTS_METRIC,
         "Archive storage operations: `put`, `get`, `list` or `delete`. A paginated listing or deletion counts once."

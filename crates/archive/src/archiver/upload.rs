@@ -26,7 +26,11 @@ use crate::{
 const ABORT_MAX: Duration = Duration::from_millis(500);
 
 /// Blocks.
-pub(super) fn hash_file(dir: &Path, file: &BackupFile, pace: &mut Pace) -> Result<ListedFile, ArchiveError> {
+pub(super) fn hash_file(
+    dir: &Path,
+    file: &BackupFile,
+    pace: &mut Pace,
+) -> Result<ListedFile, ArchiveError> {
     let mut reader = FileReader::open(dir, &file.name)?;
     for offset in (0..file.bytes).step_by(BACKUP_PIECE_BYTES) {
         let piece = reader.read((file.bytes - offset).min(BACKUP_PIECE_BYTES as u64))?;
@@ -49,7 +53,10 @@ pub(super) async fn upload_file(
             backoff.wait(context).await;
             upload(context, FileReader::open(dir, &file.name)?, file, pace, &mut begun).await
         };
-        let result = stop.run_until_cancelled(attempt).await.unwrap_or_else(|| Err(ArchiveError::local("the upload was cut short")));
+        let result = stop
+            .run_until_cancelled(attempt)
+            .await
+            .unwrap_or_else(|| Err(ArchiveError::local("the upload was cut short")));
         if let (Err(_), Some(mut begun)) = (&result, begun) {
             // A rule of the bucket has to remove what stays.
             let _ = tokio::time::timeout(ABORT_MAX, begun.abort()).await;
@@ -107,7 +114,11 @@ struct FileReader<'a> {
 
 impl<'a> FileReader<'a> {
     fn open(dir: &Path, name: &'a str) -> Result<Self, ArchiveError> {
-        Ok(Self { name, file: File::open(dir.join(name)).map_err(|error| unreadable(name, &error))?, hasher: blake3::Hasher::new() })
+        Ok(Self {
+            name,
+            file: File::open(dir.join(name)).map_err(|error| unreadable(name, &error))?,
+            hasher: blake3::Hasher::new(),
+        })
     }
 
     fn read(&mut self, bytes: u64) -> Result<Bytes, ArchiveError> {
@@ -122,10 +133,16 @@ impl<'a> FileReader<'a> {
     }
 
     fn confirm(&self, file: &ListedFile) -> Result<(), ArchiveError> {
-        if self.hash() == file.blake3 { Ok(()) } else { Err(unreadable(self.name, &io::Error::other("two reads of it differ"))) }
+        if self.hash() == file.blake3 {
+            Ok(())
+        } else {
+            Err(unreadable(self.name, &io::Error::other("two reads of it differ")))
+        }
     }
 }
 
 fn unreadable(name: &str, error: &io::Error) -> ArchiveError {
-    ArchiveError::Local(format!("the table {name} can't be read: {error}. Look at the disk of the data (dmesg)"))
+    ArchiveError::Local(format!(
+        "the table {name} can't be read: {error}. Look at the disk of the data (dmesg)"
+    ))
 }

@@ -21,7 +21,10 @@ use crate::{
     archive::LABEL,
     error::ArchiveError,
     history::minus,
-    limits::{FINAL_VERIFICATION_MAX, OVERLAP_WINDOW, SCAN_INTERVAL_MAX, VERIFY_EVERY_UPLOADS, VERIFY_INTERVAL, VERIFY_INTERVAL_IDLE},
+    limits::{
+        FINAL_VERIFICATION_MAX, OVERLAP_WINDOW, SCAN_INTERVAL_MAX, VERIFY_EVERY_UPLOADS,
+        VERIFY_INTERVAL, VERIFY_INTERVAL_IDLE,
+    },
 };
 
 /// How the archive differs from the last scan, in ascending order of urgency.
@@ -37,7 +40,8 @@ enum Change {
 /// Runs until it is dropped.
 pub(super) async fn keep_verifying(context: &Context, store: &Arc<str>) {
     let clock = &context.options.clock;
-    let busy_interval = context.options.every.saturating_mul(VERIFY_EVERY_UPLOADS).min(VERIFY_INTERVAL);
+    let busy_interval =
+        context.options.every.saturating_mul(VERIFY_EVERY_UPLOADS).min(VERIFY_INTERVAL);
     let (began, mut verified_record) = (clock.now(), context.status.lock().archived);
     let (mut verified_at, mut watched_at, mut backoff) = (began, began, Backoff::default());
     // A server that keeps writing here must not cause a full scan at every verification, so the wait between such scans doubles.
@@ -49,10 +53,14 @@ pub(super) async fn keep_verifying(context: &Context, store: &Arc<str>) {
             let status = context.status.lock();
             (status.archived, status.missing_writes.is_some())
         };
-        let interval = if archived == verified_record { VERIFY_INTERVAL_IDLE } else { busy_interval };
+        let interval =
+            if archived == verified_record { VERIFY_INTERVAL_IDLE } else { busy_interval };
         let is_complete = backoff.failures() > 0 || minus(now, interval) >= verified_at;
-        let is_watching = (is_diverged || minus(now, OVERLAP_WINDOW) < began) && minus(now, VERIFY_INTERVAL) >= watched_at;
-        let may_run = backoff.is_over(context) && !context.finish.is_cancelled() && context.source.role() == ArchiveRole::Leader;
+        let is_watching = (is_diverged || minus(now, OVERLAP_WINDOW) < began)
+            && minus(now, VERIFY_INTERVAL) >= watched_at;
+        let may_run = backoff.is_over(context)
+            && !context.finish.is_cancelled()
+            && context.source.role() == ArchiveRole::Leader;
         if !may_run || !(is_complete || is_watching) {
             continue;
         }
@@ -62,9 +70,12 @@ pub(super) async fn keep_verifying(context: &Context, store: &Arc<str>) {
                 Change::OtherWriter if minus(now, scan_wait) < scanned_at => {}
                 Change::OtherWriter => {
                     rescan(context, store, Retention::Skip).await?;
-                    (scanned_at, scan_wait) = (now, (scan_wait * 2).clamp(busy_interval, SCAN_INTERVAL_MAX));
+                    (scanned_at, scan_wait) =
+                        (now, (scan_wait * 2).clamp(busy_interval, SCAN_INTERVAL_MAX));
                 }
-                change @ (Change::ObjectMissing | Change::LabelMissing) => assess_loss(context, store, change).await?,
+                change @ (Change::ObjectMissing | Change::LabelMissing) => {
+                    assess_loss(context, store, change).await?
+                }
             }
             Ok::<(), ArchiveError>(())
         };
@@ -86,7 +97,8 @@ pub(super) async fn keep_verifying(context: &Context, store: &Arc<str>) {
 /// Verifies the archive after the last upload of a shutdown, because an operator may remove the data directory after a successful exit.
 /// If objects are missing, this waits for the snapshot that replaces them. An archive that cannot be reached now counts as intact.
 pub(super) async fn verify_before_exit(context: &Context, store: &Arc<str>) {
-    let compared = tokio::time::timeout(FINAL_VERIFICATION_MAX, compare(context, store, true)).await;
+    let compared =
+        tokio::time::timeout(FINAL_VERIFICATION_MAX, compare(context, store, true)).await;
     let Ok(Ok(change @ (Change::ObjectMissing | Change::LabelMissing))) = compared else { return };
     // The shutdown must report a failure unless the scan or a new snapshot proves that the latest state can be restored.
     context.status.lock().baseless_since.get_or_insert_with(Instant::now);
@@ -98,16 +110,28 @@ pub(super) async fn verify_before_exit(context: &Context, store: &Arc<str>) {
     }
 }
 
-async fn assess_loss(context: &Context, store: &Arc<str>, change: Change) -> Result<(), ArchiveError> {
+async fn assess_loss(
+    context: &Context,
+    store: &Arc<str>,
+    change: Change,
+) -> Result<(), ArchiveError> {
     if change == Change::LabelMissing {
         context.status.lock().report_deletion();
     }
     rescan(context, store, Retention::Skip).await?;
-    if change == Change::LabelMissing { context.archive.put(LABEL.into(), Bytes::new()).await } else { Ok(()) }
+    if change == Change::LabelMissing {
+        context.archive.put(LABEL.into(), Bytes::new()).await
+    } else {
+        Ok(())
+    }
 }
 
 /// Without `is_complete`, this only looks for other writers and for discarded histories.
-async fn compare(context: &Context, store: &Arc<str>, is_complete: bool) -> Result<Change, ArchiveError> {
+async fn compare(
+    context: &Context,
+    store: &Arc<str>,
+    is_complete: bool,
+) -> Result<Change, ArchiveError> {
     let (archive, mut expected) = (&context.archive, context.expected.lock().await);
     let mut has_other_writer = false;
     if is_complete {
@@ -115,7 +139,8 @@ async fn compare(context: &Context, store: &Arc<str>, is_complete: bool) -> Resu
         if !top_level.has_label {
             return Ok(Change::LabelMissing);
         }
-        has_other_writer = top_level.stores.iter().any(|store| !expected.stores.contains(store.as_str()));
+        has_other_writer =
+            top_level.stores.iter().any(|store| !expected.stores.contains(store.as_str()));
     }
     for path in expected.required.iter().filter(|_| is_complete).chain(&expected.diverged) {
         if !archive.exists(path).await? {
@@ -123,14 +148,22 @@ async fn compare(context: &Context, store: &Arc<str>, is_complete: bool) -> Resu
         }
     }
     if let Some((other, next_record)) = &expected.other_log {
-        has_other_writer |= archive.list_log_from(other, *next_record).await?.iter().any(|object| expected.is_new(object));
+        has_other_writer |= archive
+            .list_log_from(other, *next_record)
+            .await?
+            .iter()
+            .any(|object| expected.is_new(object));
     }
     let change = compare_own_log(context, store, &mut expected).await?;
     Ok(change.max(if has_other_writer { Change::OtherWriter } else { Change::None }))
 }
 
 /// Follows the log back from the last archived record to the last verified object. Any other new object belongs to another server.
-async fn compare_own_log(context: &Context, store: &Arc<str>, expected: &mut Expected) -> Result<Change, ArchiveError> {
+async fn compare_own_log(
+    context: &Context,
+    store: &Arc<str>,
+    expected: &mut Expected,
+) -> Result<Change, ArchiveError> {
     let mut needed = context.status.lock().archived.unwrap_or_default();
     let (mut change, mut newest) = (Change::None, None);
     for object in context.archive.list_log_from(store, expected.log_from).await?.iter().rev() {

@@ -20,9 +20,14 @@ use crate::{
 const WEEK: Duration = Duration::from_secs(7 * 86_400);
 
 /// The record that a restore ends with. Its route must have exactly the records that lead there.
-fn restored(simulation: &Simulation, objects: &[Object], wanted: Wanted) -> Result<RecordId, String> {
+fn restored(
+    simulation: &Simulation,
+    objects: &[Object],
+    wanted: Wanted,
+) -> Result<RecordId, String> {
     let histories = histories(objects);
-    let target = select(&histories, wanted, &simulation.positions).map_err(|obstacle| format!("{obstacle:?}"))?;
+    let target = select(&histories, wanted, &simulation.positions)
+        .map_err(|obstacle| format!("{obstacle:?}"))?;
     let route = route(&target, &HashSet::new()).expect("a route to what was selected");
     let mut replayed = vec![route.snapshot.last];
     for (object, last) in route.log {
@@ -30,14 +35,22 @@ fn restored(simulation: &Simulation, objects: &[Object], wanted: Wanted) -> Resu
         replayed.extend((reached + 1..=last).map(|number| RecordId { number, ..object.last }));
     }
     replayed.reverse();
-    assert_eq!(replayed, simulation.ancestry(target.record).take(replayed.len()).collect::<Vec<_>>());
+    assert_eq!(
+        replayed,
+        simulation.ancestry(target.record).take(replayed.len()).collect::<Vec<_>>()
+    );
     assert_eq!(target.position, simulation.position(target.record));
     Ok(target.record)
 }
 
 fn retained(simulation: &Simulation, keep: Duration) -> Vec<Object> {
-    let keeper =
-        Keeper { record: simulation.archived, stores: &[simulation.store.to_string()], now: simulation.now, keep, is_whole: &|_| true };
+    let keeper = Keeper {
+        record: simulation.archived,
+        stores: &[simulation.store.to_string()],
+        now: simulation.now,
+        keep,
+        is_whole: &|_| true,
+    };
     expired(&histories(&simulation.objects), &keeper).into_iter().cloned().collect()
 }
 
@@ -140,7 +153,10 @@ fn retention_keeps_one_snapshot_from_before_the_window_and_deletes_an_abandoned_
     let left = without(&simulation.objects, &retained(&simulation, WEEK));
     let histories = histories(&left);
     let old = left.iter().filter(|object| object.written < minus(simulation.now, WEEK));
-    assert_eq!((histories.len(), old.map(Object::is_snapshot).collect::<Vec<_>>()), (1, vec![true]));
+    assert_eq!(
+        (histories.len(), old.map(Object::is_snapshot).collect::<Vec<_>>()),
+        (1, vec![true])
+    );
 }
 
 #[test]
@@ -155,15 +171,25 @@ fn nothing_is_deleted_by_one_wrong_clock_or_of_another_store() {
     assert_eq!(retained(&storage_ahead, WEEK), []);
 
     // A branch, and then a late object of the history that it left.
-    let mut beside = Simulation::run(&[days(20), vec![Step::Write(2), Step::Branch(1), Step::Write(1)]].concat());
+    let mut beside = Simulation::run(
+        &[days(20), vec![Step::Write(2), Step::Branch(1), Step::Write(1)]].concat(),
+    );
     let left = histories(&beside.objects)[1].end.clone();
-    beside.objects.iter_mut().find(|object| **object == left).unwrap().written = minus(beside.now, Duration::from_micros(1));
+    beside.objects.iter_mut().find(|object| **object == left).unwrap().written =
+        minus(beside.now, Duration::from_micros(1));
     let all = histories(&beside.objects);
-    assert!(matches!(select(&all, Wanted::default(), &beside.positions), Err(Obstacle::SideBySide(..))));
+    assert!(matches!(
+        select(&all, Wanted::default(), &beside.positions),
+        Err(Obstacle::SideBySide(..))
+    ));
 
     let mut shared = Simulation::run(&days(30));
     let first = shared.objects.iter().filter(|object| object.is_snapshot()).nth(1).unwrap();
-    let foreign = Object { store: "another".into(), last: RecordId { number: 1, run: u64::MAX }, ..first.clone() };
+    let foreign = Object {
+        store: "another".into(),
+        last: RecordId { number: 1, run: u64::MAX },
+        ..first.clone()
+    };
     shared.objects.push(foreign.clone());
     assert!(!retained(&shared, WEEK).contains(&foreign));
 }
@@ -173,7 +199,13 @@ fn nothing_is_deleted_by_one_wrong_clock_or_of_another_store() {
 fn in_a_copy_of_an_archive_an_abandoned_branch_is_not_taken_for_the_newest() {
     let mut copy = Simulation::run(&[days(3), vec![Step::Branch(2)], days(2)].concat());
     let abandoned = histories(&copy.objects)[1].id();
-    copy.objects.iter_mut().filter(|object| object.last.run == abandoned.0).for_each(|object| object.written = copy.now.plus_seconds(60));
-    assert!(restored(&copy, &copy.objects, Wanted::default()).is_err_and(|obstacle| obstacle.starts_with("SideBySide")));
+    copy.objects
+        .iter_mut()
+        .filter(|object| object.last.run == abandoned.0)
+        .for_each(|object| object.written = copy.now.plus_seconds(60));
+    assert!(
+        restored(&copy, &copy.objects, Wanted::default())
+            .is_err_and(|obstacle| obstacle.starts_with("SideBySide"))
+    );
     assert!(restored(&copy, &copy.objects, at(Moment::Revision(Revision(1)), None)).is_ok());
 }

@@ -60,10 +60,24 @@ impl Simulation {
     /// It begins with the snapshot of an empty store, and ends with a write and a snapshot, as before retention.
     pub(super) fn run(steps: &[Step]) -> Self {
         let now = Timestamp::from_micros(1_000 * HOUR);
-        let records = HashMap::from([((0, 0), (None, Position { stamp: now, ..Position::default() }))]);
+        let records =
+            HashMap::from([((0, 0), (None, Position { stamp: now, ..Position::default() }))]);
         let (objects, positions, archived, served) = Default::default();
-        let mut simulation = Self { objects, positions, store: "store".into(), now, archived, served, records, run: 1 };
-        [Step::Snapshot].iter().chain(steps).chain(&[Step::Write(1), Step::Snapshot]).for_each(|step| simulation.take(*step));
+        let mut simulation = Self {
+            objects,
+            positions,
+            store: "store".into(),
+            now,
+            archived,
+            served,
+            records,
+            run: 1,
+        };
+        [Step::Snapshot]
+            .iter()
+            .chain(steps)
+            .chain(&[Step::Write(1), Step::Snapshot])
+            .for_each(|step| simulation.take(*step));
         simulation
     }
 
@@ -88,7 +102,9 @@ impl Simulation {
             }
             Step::Snapshot => self.put(Kind::Snapshot { taken: self.now }, before),
             Step::Restart => self.run += 1,
-            Step::Wait(hours) => self.now = Timestamp::from_micros(self.now.as_micros() + hours * HOUR),
+            Step::Wait(hours) => {
+                self.now = Timestamp::from_micros(self.now.as_micros() + hours * HOUR)
+            }
             Step::Gap => {
                 let lost = self.write(before, 2)[1];
                 self.run += 1;
@@ -97,8 +113,14 @@ impl Simulation {
                 self.take(Step::Snapshot);
             }
             Step::Branch(back) => {
-                let is_archived = |record: &RecordId| self.objects.iter().any(|object| object.has(*record));
-                self.archived = self.ancestry(before).filter(is_archived).take(back + 1).last().unwrap_or(before);
+                let is_archived =
+                    |record: &RecordId| self.objects.iter().any(|object| object.has(*record));
+                self.archived = self
+                    .ancestry(before)
+                    .filter(is_archived)
+                    .take(back + 1)
+                    .last()
+                    .unwrap_or(before);
                 self.run += 1;
                 if back % 2 == 0 {
                     self.store = format!("restored-{}", self.run).into();
@@ -112,8 +134,12 @@ impl Simulation {
         let mut write = || {
             self.now = self.now.plus_seconds(1);
             let record = RecordId { number: before.number + 1, run: self.run };
-            let position = Position { revision: self.position(before).revision.next(), stamp: self.now };
-            self.records.insert((record.number, record.run), (Some(std::mem::replace(&mut before, record)), position));
+            let position =
+                Position { revision: self.position(before).revision.next(), stamp: self.now };
+            self.records.insert(
+                (record.number, record.run),
+                (Some(std::mem::replace(&mut before, record)), position),
+            );
             self.served.push((self.now, record));
             record
         };
@@ -128,7 +154,10 @@ impl Simulation {
 
     fn put(&mut self, kind: Kind, last: RecordId) {
         self.now = self.now.plus_seconds(1);
-        self.objects.push(Object { written: self.now, ..Object::new(&self.store, kind, last, self.position(last)) });
+        self.objects.push(Object {
+            written: self.now,
+            ..Object::new(&self.store, kind, last, self.position(last))
+        });
         self.archived = last;
     }
 }

@@ -18,13 +18,22 @@ async fn write_batches(node: &Node, random: &mut StdRng, model: &mut State) {
         let count = random.random_range(1..5);
         let change = |key: usize| {
             let length = if random.random_ratio(1, 10) { 5_000 } else { 20 };
-            (format!("key-{key}"), random.random_ratio(4, 5).then(|| Bytes::from(vec![random.random::<u8>(); length])))
+            (
+                format!("key-{key}"),
+                random.random_ratio(4, 5).then(|| Bytes::from(vec![random.random::<u8>(); length])),
+            )
         };
-        sample(&mut StdRng::seed_from_u64(count as u64 + model.len() as u64), 30, count).into_iter().map(change).collect::<Vec<_>>()
+        sample(&mut StdRng::seed_from_u64(count as u64 + model.len() as u64), 30, count)
+            .into_iter()
+            .map(change)
+            .collect::<Vec<_>>()
     };
     let batches = [batch(), batch(), batch()];
-    let revisions = futures_util::future::join_all(batches.iter().map(|changes| write(&*node.store, changes))).await;
-    let mut applied: Vec<_> = revisions.into_iter().zip(batches).filter(|(revision, _)| *revision > 0).collect();
+    let revisions =
+        futures_util::future::join_all(batches.iter().map(|changes| write(&*node.store, changes)))
+            .await;
+    let mut applied: Vec<_> =
+        revisions.into_iter().zip(batches).filter(|(revision, _)| *revision > 0).collect();
     applied.sort_by_key(|(revision, _)| *revision);
     for (revision, changes) in applied {
         for (key, value) in changes {
@@ -57,16 +66,27 @@ async fn two_hundred_random_seconds_restore_to_the_state_of_that_second() {
         assert!(node.stop(DEADLINE).await);
     }
     let (first, last) = (journal[0].0.whole_seconds(), rig.clock.now().whole_seconds());
-    let seconds: Vec<_> = (0..200).map(|_| Timestamp::from_micros(random.random_range(first..=last) * 1_000_000)).collect();
+    let seconds: Vec<_> = (0..200)
+        .map(|_| Timestamp::from_micros(random.random_range(first..=last) * 1_000_000))
+        .collect();
     let compare = async |seconds: &[Timestamp]| {
         for second in seconds {
-            let expected = &journal.iter().rfind(|(time, _)| time <= second).expect("after the first").1;
-            assert_eq!(&rig.restored_at(*second).await.expect("restorable"), expected, "{second:?}");
+            let expected =
+                &journal.iter().rfind(|(time, _)| time <= second).expect("after the first").1;
+            assert_eq!(
+                &rig.restored_at(*second).await.expect("restorable"),
+                expected,
+                "{second:?}"
+            );
         }
     };
     // A restore mostly waits for syncs, and blocks its thread.
     let runtime = tokio::runtime::Handle::current();
-    std::thread::scope(|scope| seconds.chunks(50).for_each(|seconds| drop(scope.spawn(|| runtime.block_on(compare(seconds))))));
+    std::thread::scope(|scope| {
+        seconds
+            .chunks(50)
+            .for_each(|seconds| drop(scope.spawn(|| runtime.block_on(compare(seconds)))))
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,10 +94,12 @@ async fn uploads_that_fail_by_chance_lose_nothing() {
     let (rig, mut random, mut model) = (Rig::new(), StdRng::seed_from_u64(1), State::new());
     let node = rig.start("data").await;
     let mut chance = StdRng::seed_from_u64(2);
-    rig.storage.decide(move |operation, _| match chance.random_range(0..if operation == "put" { 4 } else { 12 }) {
-        0 => Fate::Refused,
-        1 => Fate::AnswerLost,
-        _ => Fate::Served,
+    rig.storage.decide(move |operation, _| {
+        match chance.random_range(0..if operation == "put" { 4 } else { 12 }) {
+            0 => Fate::Refused,
+            1 => Fate::AnswerLost,
+            _ => Fate::Served,
+        }
     });
     for round in 0..40 {
         write_batches(&node, &mut random, &mut model).await;
@@ -98,7 +120,13 @@ async fn a_restored_store_is_archived_at_once_three_times_over() {
     let rig = Rig::new();
     let mut node = rig.start("0").await;
     node.caught_up().await;
-    rig.storage.decide(|operation, path| if operation != "get" && path.contains("/snapshots/") { Fate::Stalled } else { Fate::Served });
+    rig.storage.decide(|operation, path| {
+        if operation != "get" && path.contains("/snapshots/") {
+            Fate::Stalled
+        } else {
+            Fate::Served
+        }
+    });
     for machine in ["1", "2", "3", "4"] {
         node.put(&format!("before {machine}"), "v").await;
         node.caught_up().await;
@@ -132,5 +160,11 @@ async fn a_write_is_one_put_and_an_idle_store_uploads_nothing() {
     assert!(node.stop(DEADLINE).await);
     let mut requests = rig.storage.take_requests();
     requests.retain(|(operation, _)| !["get", "list"].contains(operation));
-    assert!(requests.len() == 3 && requests.iter().all(|(operation, path)| *operation == "put" && path.contains("/log/")), "{requests:?}");
+    assert!(
+        requests.len() == 3
+            && requests
+                .iter()
+                .all(|(operation, path)| *operation == "put" && path.contains("/log/")),
+        "{requests:?}"
+    );
 }

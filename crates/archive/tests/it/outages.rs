@@ -50,7 +50,8 @@ async fn the_lag_is_counted_from_the_first_missing_write_also_after_a_start() {
     let node = rig.start("data").await;
     node.reports("the storage refuses").await;
     assert!(node.health().behind > DAY / 2, "by the note alone");
-    rig.storage.decide(|operation, _| if operation == "put" { Fate::Refused } else { Fate::Served });
+    rig.storage
+        .decide(|operation, _| if operation == "put" { Fate::Refused } else { Fate::Served });
     until("the archive is listed", || node.health().restorable_since.is_some()).await;
     assert!(node.health().behind > DAY / 2, "by the listing");
     assert!(!node.stop(Duration::ZERO).await);
@@ -58,11 +59,18 @@ async fn the_lag_is_counted_from_the_first_missing_write_also_after_a_start() {
     // The log is all archived, after a gap that no snapshot has closed.
     drop(rig.open(&EmbeddedConfig { archive_hold_bytes: None, ..rig.config("data") }).await);
     until("the log is purged", || rig.log_files("data") == 1).await;
-    rig.storage.decide(|operation, path| if operation == "put" && path.contains("/snapshots/") { Fate::Refused } else { Fate::Served });
+    rig.storage.decide(|operation, path| {
+        if operation == "put" && path.contains("/snapshots/") {
+            Fate::Refused
+        } else {
+            Fate::Served
+        }
+    });
     for _ in 0..2 {
         let node = rig.start("data").await;
         until("the gap is marked", || {
-            !rig.storage.paths("/gaps/").is_empty() && node.health().problem.is_some_and(|problem| problem.contains("refuses"))
+            !rig.storage.paths("/gaps/").is_empty()
+                && node.health().problem.is_some_and(|problem| problem.contains("refuses"))
         })
         .await;
         assert!(node.health().behind > DAY / 2, "{:?}", node.health());
@@ -78,8 +86,13 @@ async fn a_restore_outlasts_a_short_outage_and_does_not_wait_for_a_storage_that_
     let last = node.state().await;
     assert!(node.stop(DEADLINE).await);
     let mut seen = HashSet::new();
-    rig.storage
-        .decide(move |operation, path| if operation == "get" && seen.insert(path.to_owned()) { Fate::Refused } else { Fate::Served });
+    rig.storage.decide(move |operation, path| {
+        if operation == "get" && seen.insert(path.to_owned()) {
+            Fate::Refused
+        } else {
+            Fate::Served
+        }
+    });
     assert_eq!(rig.restored().await, last);
     rig.storage.set(Fate::Refused);
     rig.storage.take_requests();
@@ -105,19 +118,25 @@ async fn the_log_is_not_held_after_archiving_was_switched_off_or_below_the_floor
         node.caught_up().await;
         assert_eq!(rig.restored().await, node.state().await);
         let report = checked(&rig.storage).await;
-        assert!(report.findings.is_empty() && report.notes.concat().contains("has a gap"), "{report:?}");
+        assert!(
+            report.findings.is_empty() && report.notes.concat().contains("has a gap"),
+            "{report:?}"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_storage_does_not_fill_the_disk_and_its_gap_is_reported_and_closed() {
     let rig = Rig::new();
-    let node = rig.start_with(&EmbeddedConfig { archive_hold_bytes: Some(0), ..rig.config("data") }).await;
+    let node =
+        rig.start_with(&EmbeddedConfig { archive_hold_bytes: Some(0), ..rig.config("data") }).await;
     node.put("before", "v").await;
     node.caught_up().await;
     rig.clock.advance(Duration::from_secs(10));
     let (before, time_before) = (node.state().await, rig.clock.now());
-    rig.storage.decide(|operation, _| if ["put", "part"].contains(&operation) { Fate::Refused } else { Fate::Served });
+    rig.storage.decide(|operation, _| {
+        if ["put", "part"].contains(&operation) { Fate::Refused } else { Fate::Served }
+    });
     rig.clock.advance(Duration::from_secs(10));
     // Until the first file of the log is closed, and its records are in tables.
     for written in 0.. {
@@ -134,12 +153,24 @@ async fn a_full_storage_does_not_fill_the_disk_and_its_gap_is_reported_and_close
     node.put("after", "v").await;
 
     // The storage takes the log again, and no snapshot yet.
-    rig.storage.decide(|operation, path| if operation == "put" && path.contains("/snapshots/") { Fate::Stalled } else { Fate::Served });
+    rig.storage.decide(|operation, path| {
+        if operation == "put" && path.contains("/snapshots/") {
+            Fate::Stalled
+        } else {
+            Fate::Served
+        }
+    });
     until("the gap is marked", || !rig.storage.paths("/gaps/").is_empty()).await;
     let health = node.health();
     assert!(!health.behind.is_zero() && health.restorable_since.is_none(), "{health:?}");
-    let refused = rig.restored_from(&rig.storage, None).await.expect_err("the newest writes can't be restored");
-    assert!(matches!(&refused, ArchiveError::Incomplete(text) if text.contains("has a gap") && text.contains("(revision 1)")), "{refused}");
+    let refused = rig
+        .restored_from(&rig.storage, None)
+        .await
+        .expect_err("the newest writes can't be restored");
+    assert!(
+        matches!(&refused, ArchiveError::Incomplete(text) if text.contains("has a gap") && text.contains("(revision 1)")),
+        "{refused}"
+    );
 
     rig.storage.set(Fate::Served);
     node.caught_up().await;
@@ -149,9 +180,14 @@ async fn a_full_storage_does_not_fill_the_disk_and_its_gap_is_reported_and_close
     assert!(report.findings.is_empty() && report.spans.len() == 2, "{report:?}");
     // The archive does not know when the first lost write came.
     for time in [time_before, time_in_gap] {
-        assert!(matches!(rig.restored_at(time).await, Err(ArchiveError::Refused(text)) if text.contains("has a gap")));
+        assert!(
+            matches!(rig.restored_at(time).await, Err(ArchiveError::Refused(text)) if text.contains("has a gap"))
+        );
     }
-    assert_eq!(rig.restored_at(report.spans[0].to.stamp).await.expect("the end before the gap"), before);
+    assert_eq!(
+        rig.restored_at(report.spans[0].to.stamp).await.expect("the end before the gap"),
+        before
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

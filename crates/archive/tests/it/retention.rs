@@ -42,17 +42,24 @@ async fn what_no_moment_in_the_window_needs_is_deleted() {
     }
     until("old lists, log and files go", || {
         let count = |part| rig.storage.paths(part).len();
-        count("/snapshots/") == 4 && count("/log/") == 3 && first_files.iter().any(|file| count(file) == 0)
+        count("/snapshots/") == 4
+            && count("/log/") == 3
+            && first_files.iter().any(|file| count(file) == 0)
     })
     .await;
     // Three days are kept.
     for (time, state) in &days[3..] {
         assert_eq!(&rig.restored_at(*time).await.expect("in the window"), state);
     }
-    assert!(matches!(rig.restored_at(days[2].0).await, Err(ArchiveError::Refused(text)) if text.contains("before the first snapshot")));
+    assert!(
+        matches!(rig.restored_at(days[2].0).await, Err(ArchiveError::Refused(text)) if text.contains("before the first snapshot"))
+    );
     let report = checked(&rig.storage).await;
     assert!(report.findings.is_empty(), "{report:?}");
-    until("health says since when", || node.health().restorable_since == Some(report.spans[0].from.stamp)).await;
+    until("health says since when", || {
+        node.health().restorable_since == Some(report.spans[0].from.stamp)
+    })
+    .await;
 }
 
 /// Retention waited for a snapshot, which a full storage does not take.
@@ -67,7 +74,11 @@ async fn a_shorter_window_makes_room_in_a_full_storage() {
     rig.keep = Some(DAY);
     let storage = rig.storage.clone();
     let is_full = move || storage.paths("/snapshots/").len() > 2;
-    rig.storage.decide(move |operation, _| if operation == "put" && is_full() { Fate::Refused } else { Fate::Served });
+    rig.storage.decide(
+        move |operation, _| {
+            if operation == "put" && is_full() { Fate::Refused } else { Fate::Served }
+        },
+    );
     let node = rig.start("data").await;
     node.put("k", "waits for room").await;
     node.reports("the storage refuses").await;
@@ -114,11 +125,17 @@ async fn a_restore_that_meets_a_deleted_object_plans_again() {
     let (_, last) = a_day(&rig, &node).await;
     assert!(node.stop(DEADLINE).await);
     let list = rig.storage.paths("/snapshots/").pop().expect("a list");
-    let (is_asked_for, is_deleted) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let (asked, deleted, stalled) = (Arc::clone(&is_asked_for), Arc::clone(&is_deleted), list.clone());
+    let (is_asked_for, is_deleted) =
+        (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let (asked, deleted, stalled) =
+        (Arc::clone(&is_asked_for), Arc::clone(&is_deleted), list.clone());
     rig.storage.decide(move |_, path| {
         asked.fetch_or(path == stalled, Ordering::Relaxed);
-        if path == stalled && !deleted.load(Ordering::Relaxed) { Fate::Stalled } else { Fate::Served }
+        if path == stalled && !deleted.load(Ordering::Relaxed) {
+            Fate::Stalled
+        } else {
+            Fate::Served
+        }
     });
     let delete = async {
         until("the restore has its plan", || is_asked_for.load(Ordering::Relaxed)).await;
@@ -135,7 +152,10 @@ async fn a_snapshot_after(rig: &Rig, node: &Node, time: Duration) {
     rig.clock.advance(time);
     node.put("k", "v").await;
     let taken = format!("-{}", rig.clock.now().as_micros());
-    until("a snapshot", || rig.storage.paths("/snapshots/").iter().any(|path| path.ends_with(&taken))).await;
+    until("a snapshot", || {
+        rig.storage.paths("/snapshots/").iter().any(|path| path.ends_with(&taken))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,12 +166,22 @@ async fn files_of_another_application_stay_and_files_of_an_unfinished_snapshot_a
     let foreign = format!("files/{}", "ab".repeat(32));
     rig.storage.insert(&foreign).await;
     let before = rig.storage.paths("files/");
-    rig.storage.decide(|operation, path| if operation == "put" && path.contains("/snapshots/") { Fate::Refused } else { Fate::Served });
+    rig.storage.decide(|operation, path| {
+        if operation == "put" && path.contains("/snapshots/") {
+            Fate::Refused
+        } else {
+            Fate::Served
+        }
+    });
     node.put("k", "in a snapshot that fails").await;
     rig.clock.advance(DAY);
     node.reports("the storage refuses").await;
-    let unfinished: Vec<_> =
-        rig.storage.paths("files/").into_iter().filter(|file| !before.contains(file) && file.ends_with(".claim")).collect();
+    let unfinished: Vec<_> = rig
+        .storage
+        .paths("files/")
+        .into_iter()
+        .filter(|file| !before.contains(file) && file.ends_with(".claim"))
+        .collect();
     assert!(node.stop(DEADLINE).await);
 
     rig.storage.set(Fate::Served);
@@ -159,11 +189,18 @@ async fn files_of_another_application_stay_and_files_of_an_unfinished_snapshot_a
     for _ in 0..6 {
         a_day(&rig, &node).await;
     }
-    until("retention has run", || rig.storage.paths("/snapshots/").len() == 4 && rig.storage.paths(".claim").is_empty()).await;
+    until("retention has run", || {
+        rig.storage.paths("/snapshots/").len() == 4 && rig.storage.paths(".claim").is_empty()
+    })
+    .await;
     assert_eq!(rig.storage.paths(&foreign), [&*foreign]);
     assert!(!unfinished.is_empty());
     let report = checked(&rig.storage).await;
-    assert_eq!(report.objects + 1, rig.storage.paths("files/").len() + rig.storage.paths("/log/").len(), "every other file is in use");
+    assert_eq!(
+        report.objects + 1,
+        rig.storage.paths("files/").len() + rig.storage.paths("/log/").len(),
+        "every other file is in use"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,13 +231,18 @@ async fn a_history_that_a_point_in_time_restore_left_behind_expires() {
     node.put("k", "mistake").await;
     assert!(node.stop(DEADLINE).await);
     let abandoned = rig.storage.paths("/log/");
-    rig.restore_into(&rig.storage, "restored", Some(kvstore_archive::Moment::Time(before_mistake))).await.expect("restorable");
+    rig.restore_into(&rig.storage, "restored", Some(kvstore_archive::Moment::Time(before_mistake)))
+        .await
+        .expect("restorable");
     let node = rig.start("restored").await;
     for _ in 0..6 {
         a_snapshot_after(&rig, &node, DAY + HOUR).await;
         assert_eq!(node.health().problem, None);
     }
-    until("the old log is deleted", || abandoned.iter().all(|path| rig.storage.paths(path).is_empty())).await;
+    until("the old log is deleted", || {
+        abandoned.iter().all(|path| rig.storage.paths(path).is_empty())
+    })
+    .await;
 }
 
 /// Restores into a new directory, writes, and stops after the new store's first snapshot. Returns the number of requests.
@@ -210,7 +252,10 @@ async fn a_short_life(rig: &Rig, name: &str) -> usize {
     rig.restore_into(&rig.storage, name, None).await.expect("restorable");
     let (known, node) = (rig.storage.paths("/snapshots/"), rig.start(name).await);
     node.put("k", name.to_owned()).await;
-    until("a snapshot", || rig.storage.paths("/snapshots/").iter().any(|path| !known.contains(path))).await;
+    until("a snapshot", || {
+        rig.storage.paths("/snapshots/").iter().any(|path| !known.contains(path))
+    })
+    .await;
     // This gives the scan after the snapshot time to finish. If a loaded machine interrupts it, the next life deletes what it left.
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(node.stop(DEADLINE).await);
@@ -255,7 +300,8 @@ async fn failed_deletions_are_reported_and_retried_with_a_long_wait() {
     let rig = Rig::new();
     let node = rig.start("data").await;
     node.caught_up().await;
-    rig.storage.decide(|operation, _| if operation == "delete" { Fate::Refused } else { Fate::Served });
+    rig.storage
+        .decide(|operation, _| if operation == "delete" { Fate::Refused } else { Fate::Served });
     for _ in 0..5 {
         a_day(&rig, &node).await;
     }
@@ -264,7 +310,10 @@ async fn failed_deletions_are_reported_and_retried_with_a_long_wait() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     rig.storage.take_requests();
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(rig.storage.take_requests().iter().filter(|(operation, _)| *operation == "delete").count() < 4);
+    assert!(
+        rig.storage.take_requests().iter().filter(|(operation, _)| *operation == "delete").count()
+            < 4
+    );
     assert_eq!(node.health().problem_kinds, ["retention"]);
 
     rig.storage.set(Fate::Served);

@@ -12,13 +12,20 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_archive::{Archive, ArchiveError, Archiver, ArchiverOptions, Moment, Span, Wanted, check, restore};
-use kvstore_embedded::{ChangesKept, EmbeddedConfig, Tokens, begin_restore, check_database, open_embedded};
-use kvstore_storage::{
-    ArchiveHealth, ArchiveRole, ArchiveSource, Budget, CheckObserver, CheckProgress, Checkpoint, Clock as _, EngineError, Finding,
-    LogRecord, ManualClock, MemoryPlan, OpenError, Position, RecordId, Store, StoreError,
+use kvstore_archive::{
+    Archive, ArchiveError, Archiver, ArchiverOptions, Moment, Span, Wanted, check, restore,
 };
-use kvstore_types::{Consistency, Item, Key, KeyRange, Mutation, Outcome, RangeQuery, Timestamp, WriteBatch};
+use kvstore_embedded::{
+    ChangesKept, EmbeddedConfig, Tokens, begin_restore, check_database, open_embedded,
+};
+use kvstore_storage::{
+    ArchiveHealth, ArchiveRole, ArchiveSource, Budget, CheckObserver, CheckProgress, Checkpoint,
+    Clock as _, EngineError, Finding, LogRecord, ManualClock, MemoryPlan, OpenError, Position,
+    RecordId, Store, StoreError,
+};
+use kvstore_types::{
+    Consistency, Item, Key, KeyRange, Mutation, Outcome, RangeQuery, Timestamp, WriteBatch,
+};
 use tempfile::TempDir;
 
 use crate::storage::Storage;
@@ -96,7 +103,8 @@ impl Rig {
     pub(crate) async fn open(&self, config: &EmbeddedConfig) -> Arc<dyn Store> {
         let mut opened = None;
         until("the directory is free", || {
-            opened = Some(open_embedded(config, self.clock.clone())).filter(|opened| !matches!(opened, Err(OpenError::InUse(_))));
+            opened = Some(open_embedded(config, self.clock.clone()))
+                .filter(|opened| !matches!(opened, Err(OpenError::InUse(_))));
             opened.is_some()
         })
         .await;
@@ -109,23 +117,49 @@ impl Rig {
 
     pub(crate) async fn start_with(&self, config: &EmbeddedConfig) -> Node {
         let (store, is_short_of_space) = (self.open(config).await, Arc::<AtomicBool>::default());
-        let source = Source { real: store.archive_source().expect("it has an archive"), is_short_of_space: Arc::clone(&is_short_of_space) };
+        let source = Source {
+            real: store.archive_source().expect("it has an archive"),
+            is_short_of_space: Arc::clone(&is_short_of_space),
+        };
         let (every, clock) = (Duration::from_millis(40), self.clock.clone());
-        let options = ArchiverOptions { every, keep: self.keep, check_database, budget: self.budget.clone(), clock };
-        let archiver = Archiver::start(archive(&self.storage), Arc::new(source), options).await.expect("an archiver");
+        let options = ArchiverOptions {
+            every,
+            keep: self.keep,
+            check_database,
+            budget: self.budget.clone(),
+            clock,
+        };
+        let archiver = Archiver::start(archive(&self.storage), Arc::new(source), options)
+            .await
+            .expect("an archiver");
         Node { store, archiver, is_short_of_space }
     }
 
     /// Restores into a directory. Gives the faults that it did without.
-    pub(crate) async fn restore_into(&self, storage: &Storage, name: &str, at: Option<Moment>) -> Result<Vec<String>, ArchiveError> {
-        let open = || Ok::<_, ArchiveError>(begin_restore(&self.path(name)).expect("a new directory"));
-        let restored =
-            restore(&archive(storage).retrying(|_| true), (Wanted { at, history: None }, self.clock.now()), open, &mut |_| {}).await?;
+    pub(crate) async fn restore_into(
+        &self,
+        storage: &Storage,
+        name: &str,
+        at: Option<Moment>,
+    ) -> Result<Vec<String>, ArchiveError> {
+        let open =
+            || Ok::<_, ArchiveError>(begin_restore(&self.path(name)).expect("a new directory"));
+        let restored = restore(
+            &archive(storage).retrying(|_| true),
+            (Wanted { at, history: None }, self.clock.now()),
+            open,
+            &mut |_| {},
+        )
+        .await?;
         restored.sink.finish(&restored.point, Tokens::Drop).expect("a data directory");
         Ok(restored.faults)
     }
 
-    pub(crate) async fn restored_from(&self, storage: &Storage, at: Option<Moment>) -> Result<State, ArchiveError> {
+    pub(crate) async fn restored_from(
+        &self,
+        storage: &Storage,
+        at: Option<Moment>,
+    ) -> Result<State, ArchiveError> {
         let name = format!("restored-{}", self.restores.fetch_add(1, Ordering::Relaxed));
         self.restore_into(storage, &name, at).await?;
         let state = state(&*self.open(&self.config(&name)).await).await;
@@ -162,7 +196,11 @@ pub(crate) async fn state(store: &dyn Store) -> State {
     loop {
         let page = store.read_range(&query, Consistency::Linearizable).await.expect("a page").value;
         let copy = |value: Option<Bytes>| Bytes::copy_from_slice(&value.expect("a value"));
-        state.extend(page.entries.into_iter().map(|entry| (entry.key.to_string(), (entry.header.revision.0, copy(entry.value)))));
+        state.extend(
+            page.entries
+                .into_iter()
+                .map(|entry| (entry.key.to_string(), (entry.header.revision.0, copy(entry.value)))),
+        );
         let Some(next) = page.next else { return state };
         query.after = Some(next);
     }
@@ -172,10 +210,17 @@ pub(crate) async fn state(store: &dyn Store) -> State {
 pub(crate) async fn write(store: &dyn Store, changes: &[(String, Option<Bytes>)]) -> u64 {
     let item = |(key, value): &(String, Option<Bytes>)| Item {
         key: Key::new(key).expect("a key"),
-        mutation: value.as_ref().map_or(Mutation::Delete, |value| Mutation::Put { value: value.to_vec().into(), ttl: None }),
+        mutation: value.as_ref().map_or(Mutation::Delete, |value| Mutation::Put {
+            value: value.to_vec().into(),
+            ttl: None,
+        }),
         condition: None,
     };
-    let outcome = store.write(Arc::new(WriteBatch::new(changes.iter().map(item).collect(), None).expect("a batch"))).await;
+    let outcome = store
+        .write(Arc::new(
+            WriteBatch::new(changes.iter().map(item).collect(), None).expect("a batch"),
+        ))
+        .await;
     if let Outcome::Applied(applied) = outcome.expect("written") { applied.revision.0 } else { 0 }
 }
 

@@ -26,7 +26,9 @@ async fn a_kill_at_any_request_leaves_no_half_snapshot() {
     for day in 1..3 {
         node.caught_up().await;
         // The log is slower than the snapshot.
-        rig.storage.decide(|operation, path| if operation == "put" && path.contains("/log/") { Fate::Stalled } else { Fate::Served });
+        rig.storage.decide(|operation, path| {
+            if operation == "put" && path.contains("/log/") { Fate::Stalled } else { Fate::Served }
+        });
         let files = rig.storage.paths("files/").len();
         node.put(&format!("day {day}"), "v").await;
         states.push(node.state().await);
@@ -43,7 +45,8 @@ async fn a_kill_at_any_request_leaves_no_half_snapshot() {
         match rig.restored_from(&storage, None).await {
             Err(ArchiveError::Empty(_)) if reached.is_none() => continue,
             restored => {
-                let now = states.iter().position(|state| state == restored.as_ref().expect("restorable"));
+                let now =
+                    states.iter().position(|state| state == restored.as_ref().expect("restorable"));
                 assert!(now.is_some() && now >= reached, "{now:?} after {reached:?}");
                 reached = now;
             }
@@ -69,7 +72,11 @@ async fn a_table_is_uploaded_once_in_parts_also_where_one_fails_and_after_a_rest
     });
     let node = rig.start("data").await;
     node.caught_up().await;
-    assert!(rig.storage.take_requests().iter().filter(|(operation, _)| *operation == "part").count() >= 7, "begun twice");
+    assert!(
+        rig.storage.take_requests().iter().filter(|(operation, _)| *operation == "part").count()
+            >= 7,
+        "begun twice"
+    );
     let stored: HashSet<_> = rig.storage.paths("files/").into_iter().collect();
 
     node.put("small", "v").await;
@@ -81,7 +88,9 @@ async fn a_table_is_uploaded_once_in_parts_also_where_one_fails_and_after_a_rest
     let node = rig.start("restored").await;
     until("a snapshot of the restored store", || rig.storage.paths("/snapshots/").len() == 3).await;
     assert!(node.state().await == last);
-    let again = |(operation, path): &(&str, String)| *operation == "part" || *operation == "put" && stored.contains(path);
+    let again = |(operation, path): &(&str, String)| {
+        *operation == "part" || *operation == "put" && stored.contains(path)
+    };
     assert_eq!(rig.storage.take_requests().into_iter().find(again), None);
 }
 
@@ -99,8 +108,13 @@ async fn a_checkpoint_is_dropped_at_the_floor_and_begun_again_later() {
     node.put("k", "v").await;
     until("an upload hangs", || is_stalled.load(Ordering::Relaxed)).await;
     node.reports("until the first snapshot is whole").await;
-    let checkpoints =
-        || std::fs::read_dir(rig.path("data/checkpoints")).expect("a folder").flatten().map(|copy| copy.path()).collect::<Vec<_>>();
+    let checkpoints = || {
+        std::fs::read_dir(rig.path("data/checkpoints"))
+            .expect("a folder")
+            .flatten()
+            .map(|copy| copy.path())
+            .collect::<Vec<_>>()
+    };
     let held = checkpoints().pop().expect("a checkpoint");
     node.is_short_of_space.store(true, Ordering::Relaxed);
     node.reports("the snapshot is put off").await;
@@ -119,7 +133,10 @@ async fn a_table_that_rots_on_disk_is_reported_and_not_archived() {
     node.caught_up().await;
     node.put("k", "a value that will rot").await;
     drop(node.store.checkpoint().await.expect("flushed"));
-    let files = std::fs::read_dir(rig.path("data/db-000001")).expect("a folder").flatten().map(|file| file.path());
+    let files = std::fs::read_dir(rig.path("data/db-000001"))
+        .expect("a folder")
+        .flatten()
+        .map(|file| file.path());
     for table in files.filter(|path| path.extension().is_some_and(|extension| extension == "sst")) {
         let bytes = std::fs::read(&table).expect("a table");
         if let Some(place) = bytes.windows(8).position(|bytes| bytes == b"will rot") {

@@ -11,8 +11,9 @@ use async_trait::async_trait;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream, stream::BoxStream};
 use kvstore_storage::{Clock as _, ManualClock};
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, UploadPart, memory::InMemory, path::Path,
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, ObjectStoreExt as _, PutMultipartOptions, PutOptions, PutPayload, PutResult,
+    Result, UploadPart, memory::InMemory, path::Path,
 };
 use parking_lot::Mutex;
 
@@ -49,8 +50,16 @@ impl Storage {
     }
 
     fn of(objects: InMemory, dates: BTreeMap<Path, u64>, clock: &Arc<ManualClock>) -> Self {
-        let (policy, clock) = (Mutex::new(Box::new(|_: &str, _: &str| Fate::Served) as Policy), Arc::clone(clock));
-        Self(Arc::new(Shared { objects, clock, dates: Mutex::new(dates), policy, requests: Mutex::default(), states: Mutex::default() }))
+        let (policy, clock) =
+            (Mutex::new(Box::new(|_: &str, _: &str| Fate::Served) as Policy), Arc::clone(clock));
+        Self(Arc::new(Shared {
+            objects,
+            clock,
+            dates: Mutex::new(dates),
+            policy,
+            requests: Mutex::default(),
+            states: Mutex::default(),
+        }))
     }
 
     /// Decides from now on by the operation (`put`, `part`, `get`, `list`, `delete`) and the path.
@@ -74,7 +83,13 @@ impl Storage {
 
     /// The paths that contain a text, in their order.
     pub(crate) fn paths(&self, part: &str) -> Vec<String> {
-        self.0.dates.lock().keys().map(ToString::to_string).filter(|path| path.contains(part)).collect()
+        self.0
+            .dates
+            .lock()
+            .keys()
+            .map(ToString::to_string)
+            .filter(|path| path.contains(part))
+            .collect()
     }
 
     /// Stores an object without a request, as another application would.
@@ -88,7 +103,12 @@ impl Storage {
         self.0.objects.delete(&path.into()).await.expect("deleted");
     }
 
-    async fn request<T>(&self, operation: &'static str, path: &Path, serve: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn request<T>(
+        &self,
+        operation: &'static str,
+        path: &Path,
+        serve: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         self.0.requests.lock().push((operation, path.to_string()));
         let refusal = || Error::Generic { store: "test", source: "the storage refuses".into() };
         loop {
@@ -107,7 +127,11 @@ impl Storage {
         let mut dates = self.0.dates.lock();
         // Modification times increase strictly, also while the test clock is frozen.
         let now = self.0.clock.now().as_micros().cast_unsigned();
-        let date = dates.values().filter(|date| (now..now + 1_000_000).contains(date)).max().map_or(now, |last| last + 1);
+        let date = dates
+            .values()
+            .filter(|date| (now..now + 1_000_000).contains(date))
+            .max()
+            .map_or(now, |last| last + 1);
         dates.insert(path.clone(), date);
         if let Some(states) = &mut *self.0.states.lock() {
             states.push(Self::of(self.0.objects.fork(), dates.clone(), &self.0.clock));
@@ -119,7 +143,11 @@ impl Storage {
         let listed: Vec<_> = self.0.objects.list(prefix.as_ref()).try_collect().await?;
         let dates = self.0.dates.lock();
         let dated = |meta: ObjectMeta| {
-            Some(ObjectMeta { last_modified: (UNIX_EPOCH + Duration::from_micros(*dates.get(&meta.location)?)).into(), ..meta })
+            Some(ObjectMeta {
+                last_modified: (UNIX_EPOCH + Duration::from_micros(*dates.get(&meta.location)?))
+                    .into(),
+                ..meta
+            })
         };
         Ok(listed.into_iter().filter_map(dated).collect())
     }
@@ -131,7 +159,11 @@ impl ObjectStore for Storage {
         self.request("put", path, self.store(path, payload)).await
     }
 
-    async fn put_multipart_opts(&self, path: &Path, _: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
+    async fn put_multipart_opts(
+        &self,
+        path: &Path,
+        _: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
         self.request("part", path, async { Ok(()) }).await?;
         Ok(Box::new(Parts { storage: self.clone(), path: path.clone(), parts: Vec::new() }))
     }
@@ -140,7 +172,10 @@ impl ObjectStore for Storage {
         self.request("get", path, self.0.objects.get_opts(path, options)).await
     }
 
-    fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+    fn delete_stream(
+        &self,
+        paths: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
         let storage = self.clone();
         let delete = move |path: Path| {
             let storage = storage.clone();
@@ -157,7 +192,11 @@ impl ObjectStore for Storage {
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let (storage, prefix) = (self.clone(), prefix.cloned());
-        let listed = async move { storage.request("list", &prefix.clone().unwrap_or_default(), storage.listing(prefix)).await };
+        let listed = async move {
+            storage
+                .request("list", &prefix.clone().unwrap_or_default(), storage.listing(prefix))
+                .await
+        };
         stream::once(listed).map_ok(|listed| stream::iter(listed).map(Ok)).try_flatten().boxed()
     }
 

@@ -31,7 +31,11 @@ async fn an_idle_store_notices_an_emptied_archive_within_an_hour() {
     }
     rig.clock.advance(HOUR);
     node.reports("were deleted from the archive").await;
-    until("a new snapshot", || !rig.storage.paths("/snapshots/").is_empty() && !rig.storage.paths("kvstore-archive").is_empty()).await;
+    until("a new snapshot", || {
+        !rig.storage.paths("/snapshots/").is_empty()
+            && !rig.storage.paths("kvstore-archive").is_empty()
+    })
+    .await;
     assert_eq!(rig.restored().await, node.state().await);
 }
 
@@ -42,7 +46,8 @@ async fn an_idle_store_reports_that_it_cannot_verify_its_archive() {
     node.caught_up().await;
     rig.storage.set(Fate::Refused);
     rig.clock.advance(HOUR);
-    until("the problem is reported", || node.health().problem_kinds.contains(&"verification")).await;
+    until("the problem is reported", || node.health().problem_kinds.contains(&"verification"))
+        .await;
     rig.storage.set(Fate::Served);
     until("the problem ends", || node.health().problem.is_none()).await;
 }
@@ -53,7 +58,9 @@ async fn an_idle_new_server_notices_late_writes_of_the_old_one_during_its_first_
     let old = rig.start("old").await;
     old.caught_up().await;
     rig.restore_into(&rig.storage, "new", None).await.expect("restorable");
-    rig.storage.decide(|operation, path| if operation == "put" && path.starts_with("files/") { Fate::Stalled } else { Fate::Served });
+    rig.storage.decide(|operation, path| {
+        if operation == "put" && path.starts_with("files/") { Fate::Stalled } else { Fate::Served }
+    });
     let new = rig.start("new").await;
     new.caught_up().await;
     old.put("order", "late").await;
@@ -89,7 +96,13 @@ async fn a_backlog_is_uploaded_in_large_objects_while_requests_compete_for_memor
     // Requests take all free memory during every upload, and never return it.
     let (budget, mut taken) = (rig.budget.clone(), Vec::new());
     rig.storage.decide(move |_, path| {
-        taken.extend(std::iter::from_fn(|| budget.reserve(1 << 20)).take(if path.contains("/log/") { usize::MAX } else { 0 }));
+        taken.extend(
+            std::iter::from_fn(|| budget.reserve(1 << 20)).take(if path.contains("/log/") {
+                usize::MAX
+            } else {
+                0
+            }),
+        );
         Fate::Served
     });
     node.caught_up().await;

@@ -6,8 +6,8 @@ use kvstore_client::{Client, PageEntry};
 
 #[test]
 fn what_earlier_versions_had_is_there() {
-    let client =
-        Client::with_timeout("http://127.0.0.1:8000", None, Duration::from_secs(1)).expect("a client, which connects to nothing yet");
+    let client = Client::with_timeout("http://127.0.0.1:8000", None, Duration::from_secs(1))
+        .expect("a client, which connects to nothing yet");
     assert_eq!(client.url(), "http://127.0.0.1:8000");
     let _: fn(&PageEntry<'static>) -> &'static str = PageEntry::json;
 }

@@ -8,7 +8,8 @@ use kvstore_types::Key;
 
 use crate::scripted::{Step, answer, problem, serve};
 
-const ENTRY: &str = r#"{"key":"k","value":"v","version":1,"revision":7,"created_at":"a","updated_at":"b"}"#;
+const ENTRY: &str =
+    r#"{"key":"k","value":"v","version":1,"revision":7,"created_at":"a","updated_at":"b"}"#;
 const NOT_APPLIED: &str = r#","outcome":"not_applied""#;
 
 fn key() -> Key {
@@ -25,15 +26,28 @@ fn client(url: &str, retries: Retries) -> Client {
 
 #[tokio::test]
 async fn a_read_is_repeated_more_than_five_times() {
-    let steps = vec![problem(503, ""), Step::Close, problem(502, ""), problem(504, ""), Step::Close, entry()];
+    let steps = vec![
+        problem(503, ""),
+        Step::Close,
+        problem(502, ""),
+        problem(504, ""),
+        Step::Close,
+        entry(),
+    ];
     let (url, _served) = serve(steps).await;
-    assert!(client(&url, Retries::UntilTimeout).get(&key()).await.expect("an answer at last").is_some());
+    assert!(
+        client(&url, Retries::UntilTimeout).get(&key()).await.expect("an answer at last").is_some()
+    );
 }
 
 #[tokio::test]
 async fn a_write_without_a_key_is_repeated_only_where_it_was_not_applied() {
-    let (url, served) = serve(vec![problem(429, ""), problem(503, NOT_APPLIED), problem(504, ""), entry()]).await;
-    let error = client(&url, Retries::UntilTimeout).put(&key(), Bytes::new(), &PutOptions::default()).await.expect_err("it is unknown");
+    let (url, served) =
+        serve(vec![problem(429, ""), problem(503, NOT_APPLIED), problem(504, ""), entry()]).await;
+    let error = client(&url, Retries::UntilTimeout)
+        .put(&key(), Bytes::new(), &PutOptions::default())
+        .await
+        .expect_err("it is unknown");
     assert_eq!(error.status(), Some(504));
     served.abort();
 }
@@ -41,19 +55,35 @@ async fn a_write_without_a_key_is_repeated_only_where_it_was_not_applied() {
 #[tokio::test]
 async fn a_number_of_retries_holds_and_a_429_uses_up_none() {
     let limited = answer("429 Too Many Requests", &["Content-Type: text/html"], "<h1>nginx</h1>");
-    for (retries, status) in [(Retries::AtMost(0), 429), (Retries::KeyedWrites, 429), (Retries::AtMost(1), 503)] {
-        let (url, served) = serve(vec![limited.clone(), limited.clone(), problem(502, ""), problem(503, ""), entry()]).await;
-        assert_eq!(client(&url, retries).get(&key()).await.expect_err("too few repeats").status(), Some(status), "{retries:?}");
+    for (retries, status) in
+        [(Retries::AtMost(0), 429), (Retries::KeyedWrites, 429), (Retries::AtMost(1), 503)]
+    {
+        let (url, served) = serve(vec![
+            limited.clone(),
+            limited.clone(),
+            problem(502, ""),
+            problem(503, ""),
+            entry(),
+        ])
+        .await;
+        assert_eq!(
+            client(&url, retries).get(&key()).await.expect_err("too few repeats").status(),
+            Some(status),
+            "{retries:?}"
+        );
         served.abort();
     }
 }
 
 #[tokio::test]
 async fn no_attempt_comes_before_retry_after_and_one_beyond_the_time_out_ends_the_call() {
-    let dates = ["Date: Sun, 22 Nov 2026 21:00:00 GMT", "Retry-After: Sun, 22 Nov 2026 22:00:00 GMT"];
-    let (url, _served) = serve(vec![answer("429 X", &["Retry-After: 1"], ""), answer("503 X", &dates, "")]).await;
+    let dates =
+        ["Date: Sun, 22 Nov 2026 21:00:00 GMT", "Retry-After: Sun, 22 Nov 2026 22:00:00 GMT"];
+    let (url, _served) =
+        serve(vec![answer("429 X", &["Retry-After: 1"], ""), answer("503 X", &dates, "")]).await;
     let began = Instant::now();
-    let error = client(&url, Retries::UntilTimeout).get(&key()).await.expect_err("an hour is too long");
+    let error =
+        client(&url, Retries::UntilTimeout).get(&key()).await.expect_err("an hour is too long");
     assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
     assert_eq!(error.retry_after(), Some(Duration::from_secs(3_600)));
 }
@@ -63,6 +93,10 @@ fn pauses_grow_differ_and_are_never_none() {
     let error = ClientError::Connect { url: String::new(), reason: String::new() };
     let mut backoff = Backoff::default();
     let pauses: Vec<_> = (0..100).map(|_| backoff.after(&error).as_millis()).collect();
-    assert!((50..=100).contains(&pauses[0]) && pauses[6..].iter().all(|pause| (1_000..=2_000).contains(pause)), "{pauses:?}");
+    assert!(
+        (50..=100).contains(&pauses[0])
+            && pauses[6..].iter().all(|pause| (1_000..=2_000).contains(pause)),
+        "{pauses:?}"
+    );
     assert!(pauses[6..].iter().any(|pause| *pause != pauses[6]), "{pauses:?}");
 }

@@ -16,7 +16,8 @@ pub(crate) enum Step {
 }
 
 pub(crate) fn answer(status: &str, headers: &[&str], body: &str) -> Step {
-    let mut head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n", body.len());
+    let mut head =
+        format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n", body.len());
     for header in headers {
         head.push_str(header);
         head.push_str("\r\n");
@@ -25,7 +26,9 @@ pub(crate) fn answer(status: &str, headers: &[&str], body: &str) -> Step {
 }
 
 pub(crate) fn problem(status: u16, more: &str) -> Step {
-    let body = format!(r#"{{"type":"about:blank","title":"t","status":{status},"detail":"said so"{more}}}"#);
+    let body = format!(
+        r#"{{"type":"about:blank","title":"t","status":{status},"detail":"said so"{more}}}"#
+    );
     answer(&format!("{status} X"), &["Content-Type: application/problem+json"], &body)
 }
 
@@ -54,8 +57,10 @@ async fn read_request(stream: &mut TcpStream) -> String {
         let read = stream.read_buf(&mut bytes).await.expect("a request");
         let text = String::from_utf8_lossy(&bytes).to_ascii_lowercase();
         if let Some((head, body)) = text.split_once("\r\n\r\n") {
-            let length =
-                head.lines().find_map(|line| line.strip_prefix("content-length: ")).map_or(0, |text| text.parse().expect("a length"));
+            let length = head
+                .lines()
+                .find_map(|line| line.strip_prefix("content-length: "))
+                .map_or(0, |text| text.parse().expect("a length"));
             if body.len() >= length || read == 0 {
                 return head.to_owned();
             }

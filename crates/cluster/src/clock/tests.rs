@@ -10,7 +10,10 @@ const NOW: i64 = 1_000_000 * SECOND;
 /// System clocks that are ahead of the cluster clock by these numbers of seconds.
 fn readings(offsets: &[i64]) -> Readings {
     Readings {
-        voters: offsets.iter().map(|offset| (NOW + offset * SECOND, NOW + offset * SECOND)).collect(),
+        voters: offsets
+            .iter()
+            .map(|offset| (NOW + offset * SECOND, NOW + offset * SECOND))
+            .collect(),
         majority: 2,
         leader: None,
         stamp: 0,
@@ -41,15 +44,24 @@ fn only_a_majority_moves_the_clock() {
 
 #[test]
 fn a_delayed_response_does_not_slow_the_clock() {
-    assert_eq!(correction(&Readings { voters: vec![(NOW - SECOND, NOW); 3], ..readings(&[]) }), Some(0));
+    assert_eq!(
+        correction(&Readings { voters: vec![(NOW - SECOND, NOW); 3], ..readings(&[]) }),
+        Some(0)
+    );
 }
 
 #[test]
 fn the_clock_starts_from_a_majority_or_the_leader_but_never_before_the_last_entry() {
     assert_eq!(readings(&[600]).corrected(NOW, None), None);
     assert_eq!(readings(&[600, -7]).corrected(NOW, None), Some(NOW - 7 * SECOND));
-    assert_eq!(Readings { leader: Some(NOW - 1), ..readings(&[600]) }.corrected(NOW, None), Some(NOW - 1));
-    assert_eq!(Readings { stamp: NOW + 1, ..readings(&[-600, -600, -600]) }.corrected(NOW, None), Some(NOW + 1));
+    assert_eq!(
+        Readings { leader: Some(NOW - 1), ..readings(&[600]) }.corrected(NOW, None),
+        Some(NOW - 1)
+    );
+    assert_eq!(
+        Readings { stamp: NOW + 1, ..readings(&[-600, -600, -600]) }.corrected(NOW, None),
+        Some(NOW + 1)
+    );
 }
 
 #[test]

@@ -121,17 +121,30 @@ impl Introduction {
     pub(crate) fn decode(mut body: &[u8]) -> Result<Self, DecodeError> {
         let body = &mut body;
         let peer = |body: &mut &[u8]| {
-            let (id, url, is_reachable) = (body.take_varint()?, take_text(body)?.unwrap_or_default(), body.take_u8()? != 0);
-            Ok(PeerReport { id, url, is_reachable, dial_error: take_text(body)?, durable: take_log_id(body)? })
+            let (id, url, is_reachable) =
+                (body.take_varint()?, take_text(body)?.unwrap_or_default(), body.take_u8()? != 0);
+            Ok(PeerReport {
+                id,
+                url,
+                is_reachable,
+                dial_error: take_text(body)?,
+                durable: take_log_id(body)?,
+            })
         };
         Ok(Self {
             id: body.take_varint()?,
             is_member: body.take_u8()? != 0,
             applied: body.take_varint()?,
-            nodes: (0..body.take_varint()?).map(|_| Ok(take_text(body)?.unwrap_or_default())).collect::<Result<_, DecodeError>>()?,
-            time: Some(body.take_varint()?.cast_signed()).filter(|time| *time > 0).map(Timestamp::from_micros),
+            nodes: (0..body.take_varint()?)
+                .map(|_| Ok(take_text(body)?.unwrap_or_default()))
+                .collect::<Result<_, DecodeError>>()?,
+            time: Some(body.take_varint()?.cast_signed())
+                .filter(|time| *time > 0)
+                .map(Timestamp::from_micros),
             cluster: u32::try_from(body.take_varint()?).map_err(|_| DecodeError::OutOfRange)?,
-            members: (0..body.take_varint()?).map(|_| body.take_varint()).collect::<Result<_, _>>()?,
+            members: (0..body.take_varint()?)
+                .map(|_| body.take_varint())
+                .collect::<Result<_, _>>()?,
             // The message version precedes the state. Nothing depends on it yet.
             state: body
                 .take_varint()
@@ -150,7 +163,9 @@ impl Introduction {
             wall: body.take_time()?,
             position: take_position(body)?,
             durable: take_log_id(body)?,
-            peers: (0..body.take_varint()?).map(|_| peer(body)).collect::<Result<_, DecodeError>>()?,
+            peers: (0..body.take_varint()?)
+                .map(|_| peer(body))
+                .collect::<Result<_, DecodeError>>()?,
             sync_delay: Duration::from_millis(body.take_varint().unwrap_or(0)),
         })
     }

@@ -14,7 +14,10 @@ const UPKEEP_EVERY: Duration = Duration::from_secs(1);
 
 impl<E: Replica> Member<E> {
     /// Runs a background task until the node stops.
-    pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
+    pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        task: impl FnOnce(Arc<Self>) -> F,
+    ) {
         tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task(Arc::clone(self))));
     }
 
@@ -24,7 +27,9 @@ impl<E: Replica> Member<E> {
         let mut labelled = BTreeSet::new();
         loop {
             if let Some(index) = self.state.misplaced() {
-                self.exclusion.raise_alarm(&format!("entry {index} of the log was decided on another state than it has"));
+                self.exclusion.raise_alarm(&format!(
+                    "entry {index} of the log was decided on another state than it has"
+                ));
             }
             self.poll_round().await;
             gauge!("kvstore_cluster_diverged").set(u8::from(self.exclusion.has_diverged()));
@@ -48,7 +53,10 @@ impl<E: Replica> Member<E> {
             }
             self.bound_log().await;
             self.finish_change().await;
-            if let (Ok(Err(fatal)), false) = (timeout(UPKEEP_EVERY, self.raft.is_initialized()).await, self.stopping.is_cancelled()) {
+            if let (Ok(Err(fatal)), false) = (
+                timeout(UPKEEP_EVERY, self.raft.is_initialized()).await,
+                self.stopping.is_cancelled(),
+            ) {
                 self.state.fail(fatal.to_string());
             }
             sleep(UPKEEP_EVERY).await;
@@ -57,12 +65,27 @@ impl<E: Replica> Member<E> {
 }
 
 pub(crate) fn describe_metrics() {
-    metrics::describe_gauge!("kvstore_cluster_has_leader", "1 if this node can reach a leader and a quorum.");
-    metrics::describe_gauge!("kvstore_cluster_is_leader", "1 if this node is the leader and can reach a quorum.");
-    metrics::describe_gauge!("kvstore_cluster_term", "Current Raft term, which increases with each election.");
-    metrics::describe_counter!("kvstore_cluster_leader_changes_total", "Leader changes that this node has observed.");
+    metrics::describe_gauge!(
+        "kvstore_cluster_has_leader",
+        "1 if this node can reach a leader and a quorum."
+    );
+    metrics::describe_gauge!(
+        "kvstore_cluster_is_leader",
+        "1 if this node is the leader and can reach a quorum."
+    );
+    metrics::describe_gauge!(
+        "kvstore_cluster_term",
+        "Current Raft term, which increases with each election."
+    );
+    metrics::describe_counter!(
+        "kvstore_cluster_leader_changes_total",
+        "Leader changes that this node has observed."
+    );
     metrics::describe_gauge!("kvstore_cluster_voters", "Number of voting members.");
-    metrics::describe_gauge!("kvstore_cluster_nodes_to_spare", "Failure tolerance: how many more nodes can fail before writes stop.");
+    metrics::describe_gauge!(
+        "kvstore_cluster_nodes_to_spare",
+        "Failure tolerance: how many more nodes can fail before writes stop."
+    );
     metrics::describe_gauge!(
         "kvstore_cluster_lag_entries",
         "Replication lag of the member with this URL, excluding entries from the last half second. NaN for a former member."
@@ -71,32 +94,45 @@ pub(crate) fn describe_metrics() {
         "kvstore_cluster_node_reachable",
         "1 if the member with this URL responds to this node. NaN for a former member."
     );
-    metrics::describe_gauge!("kvstore_cluster_sync_delay_seconds", "Current disk latency of an append to this node's Raft log.");
+    metrics::describe_gauge!(
+        "kvstore_cluster_sync_delay_seconds",
+        "Current disk latency of an append to this node's Raft log."
+    );
     metrics::describe_counter!(
         "kvstore_cluster_misplaced_total",
         "Log entries that did not match this node's state. Each one raises the divergence alarm."
     );
-    metrics::describe_gauge!("kvstore_cluster_diverged", "1 if this node has raised the divergence alarm and needs an operator.");
+    metrics::describe_gauge!(
+        "kvstore_cluster_diverged",
+        "1 if this node has raised the divergence alarm and needs an operator."
+    );
     metrics::counter!("kvstore_cluster_leader_changes_total").increment(0);
     metrics::counter!("kvstore_cluster_misplaced_total").increment(0);
 }
 
 /// `labelled` has the URLs of the last call. A series can't be removed, so those of a former member become NaN, which fires no alert.
 fn publish(cluster: &ClusterStatus, sync_delay: Duration, labelled: &mut BTreeSet<String>) {
-    let (leader, own) = (cluster.leader().map(|leader| leader.id), cluster.nodes.first().map(|own| own.id));
+    let (leader, own) =
+        (cluster.leader().map(|leader| leader.id), cluster.nodes.first().map(|own| own.id));
     gauge!("kvstore_cluster_has_leader").set(u8::from(leader.is_some()));
     gauge!("kvstore_cluster_is_leader").set(u8::from(leader.is_some() && leader == own));
     gauge!("kvstore_cluster_term").set(cluster.term as f64);
-    gauge!("kvstore_cluster_voters").set(cluster.nodes.iter().filter(|node| node.role != MemberRole::Learner).count() as f64);
+    gauge!("kvstore_cluster_voters")
+        .set(cluster.nodes.iter().filter(|node| node.role != MemberRole::Learner).count() as f64);
     gauge!("kvstore_cluster_nodes_to_spare").set(cluster.nodes_to_spare() as f64);
     gauge!("kvstore_cluster_sync_delay_seconds").set(sync_delay);
     let set = |url: &str, lag: f64, reachable: f64| {
         gauge!("kvstore_cluster_lag_entries", "node" => url.to_owned()).set(lag);
         gauge!("kvstore_cluster_node_reachable", "node" => url.to_owned()).set(reachable);
     };
-    let before = std::mem::replace(labelled, cluster.nodes.iter().map(|node| node.url.clone()).collect());
+    let before =
+        std::mem::replace(labelled, cluster.nodes.iter().map(|node| node.url.clone()).collect());
     before.difference(labelled).for_each(|url| set(url, f64::NAN, f64::NAN));
     for node in &cluster.nodes {
-        set(&node.url, node.lag.map_or(f64::NAN, |lag| lag as f64), u8::from(node.is_reachable()).into());
+        set(
+            &node.url,
+            node.lag.map_or(f64::NAN, |lag| lag as f64),
+            u8::from(node.is_reachable()).into(),
+        );
     }
 }

@@ -19,7 +19,11 @@ use crate::{
 impl<E: Replica> Member<E> {
     /// The id and URL of each other member.
     fn others(&self) -> Vec<(u64, String)> {
-        self.membership().nodes().filter(|(id, _)| **id != self.id).map(|(id, node)| (*id, node.addr.clone())).collect()
+        self.membership()
+            .nodes()
+            .filter(|(id, _)| **id != self.id)
+            .map(|(id, node)| (*id, node.addr.clone()))
+            .collect()
     }
 
     /// Polls all other members now, and returns the responses that arrive in time.
@@ -31,7 +35,8 @@ impl<E: Replica> Member<E> {
             if node.eligibility == Eligibility::Excluded && self.peers.node_at(&url) != Some(id) {
                 return None;
             }
-            let contact = Arc::new(Contact { at: Instant::now(), round_trip: sent.elapsed(), node });
+            let contact =
+                Arc::new(Contact { at: Instant::now(), round_trip: sent.elapsed(), node });
             self.contacts.note(&contact);
             Some(contact)
         }));
@@ -41,13 +46,24 @@ impl<E: Replica> Member<E> {
     /// Runs one round of polls, and updates everything that is derived from the responses.
     pub(crate) async fn poll_round(&self) {
         let (contacts, cluster) = (self.poll_all().await, self.cluster());
-        let members = contacts.iter().map(|contact| &contact.node).filter(|node| node.cluster == cluster || cluster == 0);
+        let members = contacts
+            .iter()
+            .map(|contact| &contact.node)
+            .filter(|node| node.cluster == cluster || cluster == 0);
         self.note_log_ends(members.clone());
         // Before an election, a node also adopts what the others know, so that its vote requests reveal a rolled-back voter.
-        let reports = members.clone().filter(|node| node.eligibility < Eligibility::Excluded).flat_map(|node| &node.peers);
-        reports.filter(|peer| peer.id != self.id && !self.is_ready()).for_each(|peer| self.log_ends.raise(peer.id, peer.durable));
-        let applied = members.filter(|node| node.eligibility < Eligibility::Excluded).map(|node| node.applied);
-        self.contacts.end_round(contacts.clone(), applied.fold(self.engine.applied().number, u64::max));
+        let reports = members
+            .clone()
+            .filter(|node| node.eligibility < Eligibility::Excluded)
+            .flat_map(|node| &node.peers);
+        reports
+            .filter(|peer| peer.id != self.id && !self.is_ready())
+            .for_each(|peer| self.log_ends.raise(peer.id, peer.durable));
+        let applied = members
+            .filter(|node| node.eligibility < Eligibility::Excluded)
+            .map(|node| node.applied);
+        self.contacts
+            .end_round(contacts.clone(), applied.fold(self.engine.applied().number, u64::max));
         self.correct_clock();
         *self.quorum_shortage.lock() = self.shortage_among(&contacts);
         self.exclusion.set(self.membership_problem(&contacts).await);
@@ -56,13 +72,18 @@ impl<E: Replica> Member<E> {
     /// Corrects the cluster clock with the last round of polls.
     pub(crate) fn correct_clock(&self) {
         let (contacts, voters) = (self.contacts.last_round(), self.voters());
-        let current = |time: Timestamp, contact: &Contact| time.as_micros() + micros(contact.at.elapsed());
+        let current =
+            |time: Timestamp, contact: &Contact| time.as_micros() + micros(contact.at.elapsed());
         let others = contacts.iter().filter(|contact| voters.contains(&contact.node.id));
-        let others = others.map(|contact| (current(contact.node.wall, contact), micros(contact.round_trip)));
+        let others =
+            others.map(|contact| (current(contact.node.wall, contact), micros(contact.round_trip)));
         let own = voters.contains(&self.id).then(|| (self.clock.machine.wall().as_micros(), 0));
         let members = contacts.iter().filter(|contact| contact.node.cluster == self.cluster());
         let readings = Readings {
-            voters: others.chain(own).map(|(wall, uncertainty)| (wall, wall + uncertainty)).collect(),
+            voters: others
+                .chain(own)
+                .map(|(wall, uncertainty)| (wall, wall + uncertainty))
+                .collect(),
             majority: voters.len() / 2 + 1,
             leader: members.filter_map(|contact| Some(current(contact.node.time?, contact))).max(),
             stamp: self.engine.position().stamp.as_micros(),
@@ -74,10 +95,14 @@ impl<E: Replica> Member<E> {
     /// then not even deletes could commit.
     fn shortage_among(&self, contacts: &[Arc<Contact>]) -> Option<Shortage> {
         let voters = self.voters();
-        let responding = contacts.iter().map(|contact| &contact.node).filter(|node| voters.contains(&node.id));
+        let responding =
+            contacts.iter().map(|contact| &contact.node).filter(|node| voters.contains(&node.id));
         let low = responding.clone().filter(|node| node.state == StoreState::DiskFull).count();
-        let with_space =
-            1 + responding.filter(|node| node.state != StoreState::DiskFull && node.eligibility < Eligibility::Excluded).count();
+        let with_space = 1 + responding
+            .filter(|node| {
+                node.state != StoreState::DiskFull && node.eligibility < Eligibility::Excluded
+            })
+            .count();
         let count = voters.len();
         (low > 0 && with_space <= count / 2).then(|| {
             Shortage::Refused(format!("{low} of the cluster's {count} nodes are below their free-space floor; deletes are still taken"))
@@ -99,7 +124,8 @@ impl<E: Replica> Member<E> {
             if cluster != 0 && node.cluster != 0 && node.cluster != cluster {
                 return Some(Cause::AnotherCluster(url.clone()));
             }
-            without_this_node += usize::from(!node.members.is_empty() && !node.members.contains(&self.id));
+            without_this_node +=
+                usize::from(!node.members.is_empty() && !node.members.contains(&self.id));
         }
         (without_this_node > others.len() / 2).then_some(Cause::Removed)
     }
@@ -109,7 +135,9 @@ impl<E: Replica> Member<E> {
         loop {
             join_all(self.others().into_iter().map(async |(id, url)| {
                 self.peers.locate(id, &url, &self.nodes).await;
-                if self.contacts.last(id).is_some_and(|last| last.node.peer(self.id).is_some_and(|own| own.dial_error.is_some())) {
+                if self.contacts.last(id).is_some_and(|last| {
+                    last.node.peer(self.id).is_some_and(|own| own.dial_error.is_some())
+                }) {
                     self.peers.offer_links(id, &url).await;
                 }
             }))

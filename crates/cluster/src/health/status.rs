@@ -29,45 +29,83 @@ impl<E: Replica> Member<E> {
             _ if is_excluded || outage.is_some() => StoreState::Unreachable,
             _ => disk_state,
         };
-        let problems =
-            [outage, self.exclusion.reason(), disk_problem, self.listener_problem().or_else(|| self.dial_problem()), self.clock.problem()];
+        let problems = [
+            outage,
+            self.exclusion.reason(),
+            disk_problem,
+            self.listener_problem().or_else(|| self.dial_problem()),
+            self.clock.problem(),
+        ];
         (state, problems.into_iter().flatten().reduce(|all, problem| format!("{all}; {problem}")))
     }
 
     /// Why linearizable reads fail at this node, if they do.
     fn outage(&self) -> Option<String> {
-        let round_trip = self.contacts.last_round().iter().map(|contact| contact.round_trip).max().unwrap_or_default();
-        (!self.is_ready()).then(|| match self.timing.problem(round_trip, self.log.raft_log.sync_delay()) {
-            _ if !self.members(None).has_majority() => "the cluster has no leader: a majority of its nodes must be there".to_owned(),
-            Some(problem) => format!("this node has no stable leader: {problem}"),
-            None => format!("reads fail: {}", self.read_error()),
+        let round_trip = self
+            .contacts
+            .last_round()
+            .iter()
+            .map(|contact| contact.round_trip)
+            .max()
+            .unwrap_or_default();
+        (!self.is_ready()).then(|| {
+            match self.timing.problem(round_trip, self.log.raft_log.sync_delay()) {
+                _ if !self.members(None).has_majority() => {
+                    "the cluster has no leader: a majority of its nodes must be there".to_owned()
+                }
+                Some(problem) => format!("this node has no stable leader: {problem}"),
+                None => format!("reads fail: {}", self.read_error()),
+            }
         })
     }
 
     pub(crate) fn eligibility(&self) -> Eligibility {
         let contacts = self.contacts.last_round();
         let mut views = contacts.iter().filter_map(|contact| contact.node.peer(self.id)).peekable();
-        let is_unreachable = views.peek().is_some() && views.all(|own| own.dial_error.is_some()) || self.listener_problem().is_some();
+        let is_unreachable = views.peek().is_some() && views.all(|own| own.dial_error.is_some())
+            || self.listener_problem().is_some();
         match self.impediment() {
             Some(Reason::ShuttingDown) => Eligibility::CannotWrite,
             Some(_) => Eligibility::Excluded,
-            None if mutant::is("leads-without-room") || mutant::is("gathers-unsynced-entries") => Eligibility::Eligible,
-            None => self.disk_condition().1.max(if is_unreachable { Eligibility::Impaired } else { Eligibility::Eligible }),
+            None if mutant::is("leads-without-room") || mutant::is("gathers-unsynced-entries") => {
+                Eligibility::Eligible
+            }
+            None => self.disk_condition().1.max(if is_unreachable {
+                Eligibility::Impaired
+            } else {
+                Eligibility::Eligible
+            }),
         }
     }
 
     fn disk_condition(&self) -> (StoreState, Eligibility, Option<String>) {
-        let (delay, full) = (self.log.raft_log.sync_delay(), |problem| (StoreState::DiskFull, Eligibility::CannotWrite, Some(problem)));
-        let slow = (delay >= SYNC_SLOW).then(|| format!("a sync of the log takes {:.1} seconds; look at the disk", delay.as_secs_f32()));
+        let (delay, full) = (self.log.raft_log.sync_delay(), |problem| {
+            (StoreState::DiskFull, Eligibility::CannotWrite, Some(problem))
+        });
+        let slow = (delay >= SYNC_SLOW).then(|| {
+            format!("a sync of the log takes {:.1} seconds; look at the disk", delay.as_secs_f32())
+        });
         match (self.engine.room(), self.engine.refusal()) {
             (WriteAvailability::Damaged, _) => {
                 let advice = "is damaged or can't be read; look at the disk, and replace this node";
-                (StoreState::Damaged, Eligibility::CannotWrite, Some(format!("{} {advice}", self.engine.damage().unwrap_or_default())))
+                (
+                    StoreState::Damaged,
+                    Eligibility::CannotWrite,
+                    Some(format!("{} {advice}", self.engine.damage().unwrap_or_default())),
+                )
             }
-            (WriteAvailability::Full(shortage), _) | (_, Some(shortage)) => full(shortage.to_string()),
-            _ if !self.log.has_room() => full("the disk has no room for the cluster's log; make room".to_owned()),
-            (WriteAvailability::Low(shortage), _) => (StoreState::DiskFull, Eligibility::Impaired, Some(shortage.to_string())),
-            _ if delay >= self.timing.stall() => (StoreState::Stalled, Eligibility::CannotWrite, slow),
+            (WriteAvailability::Full(shortage), _) | (_, Some(shortage)) => {
+                full(shortage.to_string())
+            }
+            _ if !self.log.has_room() => {
+                full("the disk has no room for the cluster's log; make room".to_owned())
+            }
+            (WriteAvailability::Low(shortage), _) => {
+                (StoreState::DiskFull, Eligibility::Impaired, Some(shortage.to_string()))
+            }
+            _ if delay >= self.timing.stall() => {
+                (StoreState::Stalled, Eligibility::CannotWrite, slow)
+            }
             _ => (StoreState::Ready, Eligibility::Eligible, slow),
         }
     }
@@ -104,7 +142,9 @@ impl<E: Replica> Member<E> {
         let leader = self.leader.borrow().clone();
         match leader {
             Leader::None => Reason::NoLeader.into(),
-            Leader::There { url, .. } if self.members(None).has_majority() => StoreError::from(Reason::LeaderUnreachable).at_node(&url),
+            Leader::There { url, .. } if self.members(None).has_majority() => {
+                StoreError::from(Reason::LeaderUnreachable).at_node(&url)
+            }
             _ => Reason::NoMajority.into(),
         }
     }
@@ -127,9 +167,11 @@ impl<E: Replica> Member<E> {
             };
             let mut member = MemberStatus::unanswered(id, node.addr.clone(), role);
             if id == self.id {
-                (member.last_contact, member.is_excluded) = (Some(Duration::ZERO), self.exclusion.refusal().is_some());
+                (member.last_contact, member.is_excluded) =
+                    (Some(Duration::ZERO), self.exclusion.refusal().is_some());
                 member.lag = self.contacts.lag(self.engine.applied().number);
-                (member.state, member.problem) = own.take().map_or((None, None), |(state, problem)| (Some(state), problem));
+                (member.state, member.problem) =
+                    own.take().map_or((None, None), |(state, problem)| (Some(state), problem));
             } else {
                 self.fill_in(&mut member);
             }
@@ -146,11 +188,18 @@ impl<E: Replica> Member<E> {
         member.lag = contact.as_ref().and_then(|contact| self.contacts.lag(contact.node.applied));
         match contact.as_ref().filter(|_| member.is_reachable()).map(|contact| &contact.node) {
             Some(node) => {
-                (member.state, member.is_excluded) = (Some(node.state), node.eligibility == Eligibility::Excluded);
-                member.problem = node.problem.clone().or_else(|| (node.state == StoreState::Stopping).then(|| "it is stopping".to_owned()));
+                (member.state, member.is_excluded) =
+                    (Some(node.state), node.eligibility == Eligibility::Excluded);
+                member.problem = node.problem.clone().or_else(|| {
+                    (node.state == StoreState::Stopping).then(|| "it is stopping".to_owned())
+                });
             }
             None => {
-                let cause = self.peers.dial_error(member.id).map(|cause| format!(": {cause}")).unwrap_or_default();
+                let cause = self
+                    .peers
+                    .dial_error(member.id)
+                    .map(|cause| format!(": {cause}"))
+                    .unwrap_or_default();
                 member.problem = Some(format!("it does not answer{cause}"));
             }
         }

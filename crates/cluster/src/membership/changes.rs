@@ -50,7 +50,10 @@ fn encode_change(change: &MembershipChange) -> Bytes {
 
 pub(crate) fn decode_change(mut body: &[u8]) -> Result<MembershipChange, DecodeError> {
     match (body.take_u8()?, body.take_varint()?) {
-        (0, id) => Ok(MembershipChange::Add { replaces: (id > 0).then_some(id), url: text(body.take_bytes()?)?.to_owned() }),
+        (0, id) => Ok(MembershipChange::Add {
+            replaces: (id > 0).then_some(id),
+            url: text(body.take_bytes()?)?.to_owned(),
+        }),
         (1, id) => Ok(MembershipChange::Remove { id }),
         (2, id) => Ok(MembershipChange::Lead { id }),
         _ => Err(DecodeError::OutOfRange),
@@ -79,22 +82,41 @@ impl<E: Replica> Member<E> {
     }
 
     /// Sends a change to the leader. `None` where that did not get it.
-    async fn forward_change(&self, id: u64, url: &str, change: &MembershipChange) -> Option<Result<(), String>> {
-        match self.peers.call(id, url, Purpose::Snapshots, CHANGE_MEMBERS, encode_change(change)).await {
+    async fn forward_change(
+        &self,
+        id: u64,
+        url: &str,
+        change: &MembershipChange,
+    ) -> Option<Result<(), String>> {
+        match self
+            .peers
+            .call(id, url, Purpose::Snapshots, CHANGE_MEMBERS, encode_change(change))
+            .await
+        {
             Ok(_) => Some(Ok(())),
             Err(CallError::NotSent(_)) => None,
             Err(CallError::Rejected(reason)) => Some(Err(reason)),
-            Err(error @ CallError::Lost) => Some(Err(format!("{error}; see `kvstore cluster status`"))),
+            Err(error @ CallError::Lost) => {
+                Some(Err(format!("{error}; see `kvstore cluster status`")))
+            }
         }
     }
 
     /// The same at the leader. The error says why not, for the operator.
-    pub(crate) async fn change_members_here(&self, change: &MembershipChange) -> Result<(), String> {
+    pub(crate) async fn change_members_here(
+        &self,
+        change: &MembershipChange,
+    ) -> Result<(), String> {
         // The library would change members before an entry of this leader is committed, which allows two majorities. The writer waits for one.
         let mut writer = self.writer.subscribe();
-        let has_writer = timeout(self.timing.request(), async { writer.wait_for(Option::is_some).await.is_ok() }).await;
+        let has_writer = timeout(self.timing.request(), async {
+            writer.wait_for(Option::is_some).await.is_ok()
+        })
+        .await;
         if has_writer != Ok(true) {
-            return Err("the cluster has no leader with a majority; see `kvstore cluster status`".into());
+            return Err(
+                "the cluster has no leader with a majority; see `kvstore cluster status`".into()
+            );
         }
         match change {
             MembershipChange::Add { url, replaces } => self.add(url, *replaces).await,
@@ -109,15 +131,24 @@ impl<E: Replica> Member<E> {
         if let Some(lost) = replaces.filter(|lost| !is_voter(*lost)) {
             return Err(format!("there is no node {lost:016x} in this cluster"));
         }
-        let node = timeout(self.timing.request(), self.peers.identify(url)).await.map_err(|_| format!("{url} does not answer"))??;
-        let has_moved = members.get_node(&node.id).is_some_and(|known| known.addr != url) && !mutant::is("ignores-new-addresses");
+        let node = timeout(self.timing.request(), self.peers.identify(url))
+            .await
+            .map_err(|_| format!("{url} does not answer"))??;
+        let has_moved = members.get_node(&node.id).is_some_and(|known| known.addr != url)
+            && !mutant::is("ignores-new-addresses");
         match replaces {
             Some(lost) if is_voter(node.id) && lost != node.id => {
-                return Err(format!("{url} is a part of this cluster already; `kvstore cluster remove {lost:016x}` lets the lost node go"));
+                return Err(format!(
+                    "{url} is a part of this cluster already; `kvstore cluster remove {lost:016x}` lets the lost node go"
+                ));
             }
-            _ if is_voter(node.id) && !has_moved => return Err(format!("{url} is a part of this cluster already")),
+            _ if is_voter(node.id) && !has_moved => {
+                return Err(format!("{url} is a part of this cluster already"));
+            }
             _ if node.is_member && !self.knows(node.id) => {
-                return Err(format!("{url} has data of a cluster; give it an empty data directory"));
+                return Err(format!(
+                    "{url} has data of a cluster; give it an empty data directory"
+                ));
             }
             _ => {}
         }
@@ -127,7 +158,10 @@ impl<E: Replica> Member<E> {
         if is_voter(node.id) {
             return Ok(());
         }
-        if let Some((former, _)) = members.nodes().find(|(id, known)| known.addr == url && is_voter(**id) && replaces != Some(**id)) {
+        if let Some((former, _)) = members
+            .nodes()
+            .find(|(id, known)| known.addr == url && is_voter(**id) && replaces != Some(**id))
+        {
             return Err(format!(
                 "node {former:016x} had this address, and would stay a member that never answers; run `kvstore cluster replace {former:016x} {url}`"
             ));
@@ -135,7 +169,9 @@ impl<E: Replica> Member<E> {
         self.check_majorities(&[], None).await?;
         self.teach(node.id, url).await?;
         if replaces == Some(self.id) {
-            return self.leave_to_successor(&MembershipChange::Add { url: url.to_owned(), replaces }).await;
+            return self
+                .leave_to_successor(&MembershipChange::Add { url: url.to_owned(), replaces })
+                .await;
         }
         self.change_voters(&[node.id], replaces).await
     }
@@ -161,12 +197,17 @@ impl<E: Replica> Member<E> {
         self.hand_over().await;
         let mut leader = self.leader.subscribe();
         let next = timeout(self.timing.request(), async {
-            leader.wait_for(|leader| matches!(leader, Leader::There { .. })).await.map(|next| next.clone())
+            leader
+                .wait_for(|leader| matches!(leader, Leader::There { .. }))
+                .await
+                .map(|next| next.clone())
         });
         let Ok(Ok(Leader::There { id, url, .. })) = next.await else {
             return Err("the node that is to go leads, and no other node took the lead; see `kvstore cluster status`".into());
         };
-        self.forward_change(id, &url, change).await.unwrap_or_else(|| Err("the next leader does not answer; try again".into()))
+        self.forward_change(id, &url, change)
+            .await
+            .unwrap_or_else(|| Err("the next leader does not answer; try again".into()))
     }
 
     /// Takes a node in without a voice, and waits until it keeps up. Raft's own wait is over while 5,000 entries are missing, which may be all that
@@ -174,7 +215,10 @@ impl<E: Replica> Member<E> {
     pub(crate) async fn teach(&self, id: u64, url: &str) -> Result<(), String> {
         // A learner that restarted with an empty directory has a new id, so its former id will never respond again.
         let (members, voters) = (self.membership(), self.voters());
-        for (former, _) in members.nodes().filter(|(former, node)| node.addr == url && **former != id && !voters.contains(former)) {
+        for (former, _) in members
+            .nodes()
+            .filter(|(former, node)| node.addr == url && **former != id && !voters.contains(former))
+        {
             self.change(ChangeMembers::RemoveNodes([*former].into())).await?;
         }
         if !self.knows(id) {
@@ -182,15 +226,27 @@ impl<E: Replica> Member<E> {
         }
         let deadline = Instant::now() + CATCH_UP_MAX;
         loop {
-            let (begun, end) = (Instant::now(), self.raft.metrics().borrow_watched().last_log_index);
+            let (begun, end) =
+                (Instant::now(), self.raft.metrics().borrow_watched().last_log_index);
             // Where this node leads no more, or the other one was let go meanwhile, the next step is refused.
             let has_learnt = |now: &RaftMetrics<Types>| {
                 let Some(matched) = &now.replication else { return true };
-                !self.knows(id) || matched.get(&id).is_some_and(|matched| matched.map(|matched| matched.index) >= end)
+                !self.knows(id)
+                    || matched
+                        .get(&id)
+                        .is_some_and(|matched| matched.map(|matched| matched.index) >= end)
             };
-            while self.raft.wait(Some(POLL_INTERVAL)).metrics(has_learnt, "a new node has the data").await.is_err() {
+            while self
+                .raft
+                .wait(Some(POLL_INTERVAL))
+                .metrics(has_learnt, "a new node has the data")
+                .await
+                .is_err()
+            {
                 if self.peers.node_at(url).is_some_and(|found| found != id) {
-                    return Err(format!("{url} was restarted with an empty data directory; run the command again"));
+                    return Err(format!(
+                        "{url} was restarted with an empty data directory; run the command again"
+                    ));
                 }
                 if Instant::now() > deadline || self.stopping.is_cancelled() {
                     return Err(format!("{url} did not catch up in time"));
@@ -204,24 +260,47 @@ impl<E: Replica> Member<E> {
     }
 
     /// Changes the voters, but preserves concurrent changes, because a learner may have taken an hour to catch up.
-    pub(crate) async fn change_voters(&self, added: &[u64], removed: Option<u64>) -> Result<(), String> {
+    pub(crate) async fn change_voters(
+        &self,
+        added: &[u64],
+        removed: Option<u64>,
+    ) -> Result<(), String> {
         let _turn = self.changing_voters.lock().await;
         self.check_majorities(added, removed).await?;
         let add = ChangeMembers::AddVoterIds(added.iter().copied().collect());
-        self.change(ChangeMembers::Batch(vec![add, ChangeMembers::RemoveVoters(removed.into_iter().collect())])).await
+        self.change(ChangeMembers::Batch(vec![
+            add,
+            ChangeMembers::RemoveVoters(removed.into_iter().collect()),
+        ]))
+        .await
     }
 
     /// Refuses a change unless a majority of the present voters responds, and a majority of the voters after the change.
     async fn check_majorities(&self, added: &[u64], removed: Option<u64>) -> Result<(), String> {
         let (members, answers) = (self.membership(), self.poll_all().await);
         let present = members.membership().get_joint_config();
-        let next = present.last().into_iter().flatten().chain(added).copied().filter(|id| Some(*id) != removed).collect();
+        let next = present
+            .last()
+            .into_iter()
+            .flatten()
+            .chain(added)
+            .copied()
+            .filter(|id| Some(*id) != removed)
+            .collect();
         // A damaged node still acknowledges entries for a while, which may be enough to replace another one.
-        let sets = present.iter().map(|voters| (voters, Some(StoreState::Damaged))).chain([(&next, None)]);
+        let sets =
+            present.iter().map(|voters| (voters, Some(StoreState::Damaged))).chain([(&next, None)]);
         for (voters, tolerated) in sets {
-            let is_able = |node: &Introduction| node.eligibility < Eligibility::CannotWrite || Some(node.state) == tolerated;
-            let can_write = |id: u64| id == self.id || answers.iter().any(|answer| answer.node.id == id && is_able(&answer.node));
-            let name = |id: &u64| format!("{id:016x} ({})", members.get_node(id).map_or("unknown", |node| &node.addr));
+            let is_able = |node: &Introduction| {
+                node.eligibility < Eligibility::CannotWrite || Some(node.state) == tolerated
+            };
+            let can_write = |id: u64| {
+                id == self.id
+                    || answers.iter().any(|answer| answer.node.id == id && is_able(&answer.node))
+            };
+            let name = |id: &u64| {
+                format!("{id:016x} ({})", members.get_node(id).map_or("unknown", |node| &node.addr))
+            };
             let absent: Vec<_> = voters.iter().filter(|id| !can_write(**id)).map(name).collect();
             if absent.len() * 2 >= voters.len() {
                 return Err(format!(
@@ -238,8 +317,14 @@ impl<E: Replica> Member<E> {
     /// Takes the second step of a change whose leader or caller went away after the first.
     pub(crate) async fn finish_change(&self) {
         let Ok(_turn) = self.changing_voters.try_lock() else { return };
-        if self.own_writer().is_some() && self.membership().membership().get_joint_config().len() > 1 {
-            let finished = timeout(POLL_TIMEOUT, self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false)).await;
+        if self.own_writer().is_some()
+            && self.membership().membership().get_joint_config().len() > 1
+        {
+            let finished = timeout(
+                POLL_TIMEOUT,
+                self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false),
+            )
+            .await;
             // Else the next look tries again.
             if let Ok(Ok(_)) = finished {
                 tracing::info!("an unfinished change of the cluster's members was finished");
@@ -253,10 +338,12 @@ impl<E: Replica> Member<E> {
         let committed = async {
             loop {
                 match self.raft.change_membership(change.clone(), false).await {
-                    Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)))) => {
-                        sleep(RETRY_PAUSE).await
+                    Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                        ChangeMembershipError::InProgress(_),
+                    ))) => sleep(RETRY_PAUSE).await,
+                    Err(error) if error.forward_to_leader().is_some() => {
+                        return Err(deposed.to_owned());
                     }
-                    Err(error) if error.forward_to_leader().is_some() => return Err(deposed.to_owned()),
                     done => return done.map(drop).map_err(|error| error.to_string()),
                 }
             }

@@ -38,16 +38,24 @@ impl<E: Replica> Member<E> {
         // Raft may truncate the log just before it installs a snapshot.
         let Some(_guard) = self.intake.between_snapshots() else { return Ok(()) };
         let end = self.log.raft_log.last().max(entry_id(self.engine.applied()));
-        let Some(known) = known.filter(|known| end < Some(*known) && !mutant::is("takes-back-a-reverted-log")) else { return Ok(()) };
+        let Some(known) =
+            known.filter(|known| end < Some(*known) && !mutant::is("takes-back-a-reverted-log"))
+        else {
+            return Ok(());
+        };
         let (has, had) = (end.map_or(0, |end| end.index + 1), known.index + 1);
-        Err(self.exclusion.raise_alarm(&format!("its log went back to {has} entries after it had acknowledged {had}")))
+        Err(self.exclusion.raise_alarm(&format!(
+            "its log went back to {has} entries after it had acknowledged {had}"
+        )))
     }
 
     /// Rejects a candidate that lacks entries which it once had, or which are committed here, whatever its last term is.
     pub(crate) fn check_candidate(&self, request: &VoteRequest<Types>) -> Result<(), String> {
         let (end, committed) = (request.last_log_id, self.committed());
-        let lacks_committed = end > committed && end.map(|id| id.index) < committed.map(|id| id.index);
-        let is_rolled_back = lacks_committed || end < self.log_ends.of(request.vote.leader_id.voted_for);
+        let lacks_committed =
+            end > committed && end.map(|id| id.index) < committed.map(|id| id.index);
+        let is_rolled_back =
+            lacks_committed || end < self.log_ends.of(request.vote.leader_id.voted_for);
         if is_rolled_back && !mutant::is("takes-back-a-reverted-log") {
             Err("the candidate lacks committed entries".into())
         } else {
@@ -56,10 +64,15 @@ impl<E: Replica> Member<E> {
     }
 
     /// Refuses entries that would replace committed ones. Terms never fall along a log, so a correct leader sends none.
-    pub(crate) fn check_entries(&self, request: &AppendEntriesRequest<Types>) -> Result<(), String> {
+    pub(crate) fn check_entries(
+        &self,
+        request: &AppendEntriesRequest<Types>,
+    ) -> Result<(), String> {
         let Some(committed) = self.committed() else { return Ok(()) };
-        let mut ids = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
-        let conflicts = ids.any(|id| id.index <= committed.index && id.leader_id > committed.leader_id);
+        let mut ids =
+            request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
+        let conflicts =
+            ids.any(|id| id.index <= committed.index && id.leader_id > committed.leader_id);
         if conflicts { Err("the entries conflict with committed ones".into()) } else { Ok(()) }
     }
 
@@ -75,15 +88,25 @@ impl<E: Replica> Member<E> {
             });
             // A leader that joined while this node was down has no URL here yet, so the call uses the leader's own connection.
             let id = leader.leader_id.voted_for;
-            let url = self.membership().get_node(&id).map(|node| node.addr.clone()).unwrap_or_default();
-            let reply = self.peers.call(id, &url, Purpose::Control, HOLDS_ENTRY, body).await.map_err(|error| error.to_string())?;
+            let url =
+                self.membership().get_node(&id).map(|node| node.addr.clone()).unwrap_or_default();
+            let reply = self
+                .peers
+                .call(id, &url, Purpose::Control, HOLDS_ENTRY, body)
+                .await
+                .map_err(|error| error.to_string())?;
             // The two histories may use the same terms, so their last writes are compared too.
-            let differs = |mut rest: &[u8]| take_position(&mut rest).ok().zip(self.last_write(entry)).is_some_and(|(its, own)| its != own);
+            let differs = |mut rest: &[u8]| {
+                take_position(&mut rest)
+                    .ok()
+                    .zip(self.last_write(entry))
+                    .is_some_and(|(its, own)| its != own)
+            };
             if reply.split_first().is_some_and(|(holds, rest)| *holds == 0 || differs(rest)) {
                 let revision = self.engine.position().revision;
-                return Err(self
-                    .exclusion
-                    .raise_alarm(&format!("the leader lacks acknowledged writes that it has, up to revision {revision}")));
+                return Err(self.exclusion.raise_alarm(&format!(
+                    "the leader lacks acknowledged writes that it has, up to revision {revision}"
+                )));
             }
         }
         *self.checked_leader.lock() = Some(leader);
@@ -95,14 +118,28 @@ impl<E: Replica> Member<E> {
         let entry = take_log_id(&mut body)?.ok_or(DecodeError::OutOfRange)?;
         // Nodes of message version 2 send no term.
         let asker_term = body.take_varint().unwrap_or(u64::MAX);
-        let vote = self.log.raft_log.watch_vote().borrow().filter(|vote| vote.committed && vote.leader_id.voted_for == self.id);
-        let is_current = vote.is_some_and(|vote| vote.leader_id.term >= asker_term) || self.confirm_lead().await.is_some();
-        let (true, Ok(ids)) = (is_current, self.raft.with_raft_state(|state| state.log_ids.clone()).await) else { return Ok(Bytes::new()) };
+        let vote = self
+            .log
+            .raft_log
+            .watch_vote()
+            .borrow()
+            .filter(|vote| vote.committed && vote.leader_id.voted_for == self.id);
+        let is_current = vote.is_some_and(|vote| vote.leader_id.term >= asker_term)
+            || self.confirm_lead().await.is_some();
+        let (true, Ok(ids)) =
+            (is_current, self.raft.with_raft_state(|state| state.log_ids.clone()).await)
+        else {
+            return Ok(Bytes::new());
+        };
         let holds = match ids.purged() {
             // A purged entry whose term is forgotten counts as held.
             Some(purged) if purged.index > entry.index => {
-                let term = tokio::task::block_in_place(|| term_starts::term_of(&*self.engine, entry.index));
-                term.map_or(purged.leader_id >= entry.leader_id, |term| term == entry.leader_id.term)
+                let term = tokio::task::block_in_place(|| {
+                    term_starts::term_of(&*self.engine, entry.index)
+                });
+                term.map_or(purged.leader_id >= entry.leader_id, |term| {
+                    term == entry.leader_id.term
+                })
             }
             _ => ids.get(entry.index) == Some(entry),
         };
@@ -121,17 +158,26 @@ impl<E: Replica> Member<E> {
 
     /// Records the log ends that members report, and this node's own.
     pub(crate) fn note_log_ends<'a>(&self, members: impl Iterator<Item = &'a Introduction>) {
-        members.map(|node| (node.id, node.durable)).chain([(self.id, self.durable())]).for_each(|(id, end)| self.log_ends.raise(id, end));
+        members
+            .map(|node| (node.id, node.durable))
+            .chain([(self.id, self.durable())])
+            .for_each(|(id, end)| self.log_ends.raise(id, end));
     }
 
     /// The last entry of this node that it knows to be committed.
     fn committed(&self) -> Option<LogId> {
-        entry_id(self.engine.applied()).max(self.log_ends.of(self.id)).filter(|_| !mutant::is("takes-back-a-reverted-log"))
+        entry_id(self.engine.applied())
+            .max(self.log_ends.of(self.id))
+            .filter(|_| !mutant::is("takes-back-a-reverted-log"))
     }
 
     /// The revision and the time of the last write up to an entry, if the log has both. The installation of a snapshot may have replaced the entry.
     fn last_write(&self, up_to: LogId) -> Option<Position> {
-        let read = |index| tokio::task::block_in_place(|| self.log.raft_log.read_piece(index..index + 1)).ok()?.pop();
+        let read = |index| {
+            tokio::task::block_in_place(|| self.log.raft_log.read_piece(index..index + 1))
+                .ok()?
+                .pop()
+        };
         let last = read(up_to.index).filter(|last| last.log_id == up_to)?;
         let earlier = (0..up_to.index).rev().take(LOOK_BACK_MAX).map_while(read);
         std::iter::once(last).chain(earlier).find_map(|entry| match entry.payload {

@@ -35,7 +35,10 @@ impl Exclusion {
     pub(crate) fn open(root: &Path, id: u64) -> Self {
         let exclusion = Self { cause: watch::Sender::default(), file: root.join("EXCLUDED"), id };
         let text = fs::read_to_string(&exclusion.file).unwrap_or_default();
-        exclusion.set(text.strip_prefix(&format!("{id:016x}\n")).map(|reason| Cause::Diverged(reason.trim_end().to_owned())));
+        exclusion.set(
+            text.strip_prefix(&format!("{id:016x}\n"))
+                .map(|reason| Cause::Diverged(reason.trim_end().to_owned())),
+        );
         exclusion
     }
 
@@ -78,7 +81,9 @@ impl Exclusion {
              a single node, run `kvstore cluster recover` there"
         );
         if self.set(Some(Cause::Diverged(reason.clone())))
-            && let Err(error) = tokio::task::block_in_place(|| write_atomically(&self.file, &format!("{id:016x}\n{reason}\n")))
+            && let Err(error) = tokio::task::block_in_place(|| {
+                write_atomically(&self.file, &format!("{id:016x}\n{reason}\n"))
+            })
         {
             tracing::error!(%error, "the divergence alarm could not be stored, so a restart clears it until the divergence is detected again");
         }

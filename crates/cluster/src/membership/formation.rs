@@ -26,7 +26,10 @@ impl<E: Replica> Member<E> {
                 Err(reason) => {
                     let before = self.awaited.lock().replace(reason.clone());
                     if before.as_ref() != Some(&reason) {
-                        tracing::info!(reason, "waiting for the other nodes, to make a cluster with them");
+                        tracing::info!(
+                            reason,
+                            "waiting for the other nodes, to make a cluster with them"
+                        );
                     }
                 }
             }
@@ -47,9 +50,14 @@ impl<E: Replica> Member<E> {
             }
             if self.own_writer().is_some() {
                 match self.take_in().await {
-                    Ok(()) => tracing::info!(nodes = ?self.nodes, "the other nodes are a part of the cluster"),
+                    Ok(()) => {
+                        tracing::info!(nodes = ?self.nodes, "the other nodes are a part of the cluster")
+                    }
                     Err(reason) if reason != told => {
-                        tracing::info!(reason, "this node serves alone, and waits for the others to take them in");
+                        tracing::info!(
+                            reason,
+                            "this node serves alone, and waits for the others to take them in"
+                        );
                         told = reason;
                     }
                     Err(_) => {}
@@ -73,7 +81,11 @@ impl<E: Replica> Member<E> {
     /// last one does. Without that a node that was empty, and took writes since, was counted beside an empty one in place of a lost one.
     async fn meet_at_once(&self) -> Result<BTreeMap<u64, BasicNode>, String> {
         let all = self.meet().await?;
-        if self.meet().await? == all { Ok(all) } else { Err("a node was replaced while the others were asked".into()) }
+        if self.meet().await? == all {
+            Ok(all)
+        } else {
+            Err("a node was replaced while the others were asked".into())
+        }
     }
 
     /// All nodes by their ids, if each other one is there, empty, and was given the same list.
@@ -91,7 +103,11 @@ impl<E: Replica> Member<E> {
                 return Err(format!("{url} is the same node as another one"));
             }
         }
-        if all.contains_key(&self.id) { Ok(all) } else { Err("none of the nodes that were named is this one".into()) }
+        if all.contains_key(&self.id) {
+            Ok(all)
+        } else {
+            Err("none of the nodes that were named is this one".into())
+        }
     }
 }
 
@@ -103,8 +119,10 @@ fn way_in(member: &Introduction) -> String {
             lost.url, lost.id
         ),
         None if member.members.len() == 1 => {
-            "it takes this node in once all listed nodes are there, or by `kvstore cluster add URL`".to_owned()
+            "it takes this node in once all listed nodes are there, or by `kvstore cluster add URL`"
+                .to_owned()
         }
-        None => "to make that larger, run `kvstore cluster add URL` there, with this node's URL".to_owned(),
+        None => "to make that larger, run `kvstore cluster add URL` there, with this node's URL"
+            .to_owned(),
     }
 }

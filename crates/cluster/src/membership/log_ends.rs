@@ -25,10 +25,18 @@ impl LogEnds {
         let file = root.join("LOG_ENDS");
         let text = fs::read_to_string(&file).unwrap_or_default();
         let parse = |line: &str| {
-            let [id, term, index] = line.strip_suffix('\n')?.split(' ').collect::<Vec<_>>().try_into().ok()?;
-            Some((u64::from_str_radix(id, 16).ok()?, log_id(term.parse().ok()?, index.parse().ok()?)))
+            let [id, term, index] =
+                line.strip_suffix('\n')?.split(' ').collect::<Vec<_>>().try_into().ok()?;
+            Some((
+                u64::from_str_radix(id, 16).ok()?,
+                log_id(term.parse().ok()?, index.parse().ok()?),
+            ))
         };
-        Self { ends: Mutex::new(text.split_inclusive('\n').filter_map(parse).collect()), saved: Mutex::new(text), file }
+        Self {
+            ends: Mutex::new(text.split_inclusive('\n').filter_map(parse).collect()),
+            saved: Mutex::new(text),
+            file,
+        }
     }
 
     pub(crate) fn of(&self, id: u64) -> Option<LogId> {
@@ -44,9 +52,16 @@ impl LogEnds {
     /// Writes the file where something has changed. Blocks. After a failure the next call tries again.
     pub(crate) fn save(&self) {
         let mut saved = self.saved.lock();
-        let text: String = self.ends.lock().iter().map(|(id, end)| format!("{id:016x} {} {}\n", end.leader_id.term, end.index)).collect();
+        let text: String = self
+            .ends
+            .lock()
+            .iter()
+            .map(|(id, end)| format!("{id:016x} {} {}\n", end.leader_id.term, end.index))
+            .collect();
         let new = self.file.with_extension("new");
-        if text != *saved && fs::write(&new, &text).and_then(|()| fs::rename(&new, &self.file)).is_ok() {
+        if text != *saved
+            && fs::write(&new, &text).and_then(|()| fs::rename(&new, &self.file)).is_ok()
+        {
             *saved = text;
         }
     }

@@ -106,10 +106,12 @@ fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
 }
 
 fn take_membership(bytes: &mut &[u8]) -> Result<Membership, DecodeError> {
-    let configs =
-        (0..bytes.take_varint()?).map(|_| (0..bytes.take_varint()?).map(|_| bytes.take_varint()).collect::<Result<BTreeSet<_>, _>>());
+    let configs = (0..bytes.take_varint()?).map(|_| {
+        (0..bytes.take_varint()?).map(|_| bytes.take_varint()).collect::<Result<BTreeSet<_>, _>>()
+    });
     let configs = configs.collect::<Result<Vec<_>, _>>()?;
-    let nodes = (0..bytes.take_varint()?).map(|_| Ok((bytes.take_varint()?, BasicNode::new(text(bytes.take_bytes()?)?))));
+    let nodes = (0..bytes.take_varint()?)
+        .map(|_| Ok((bytes.take_varint()?, BasicNode::new(text(bytes.take_bytes()?)?))));
     let nodes = nodes.collect::<Result<BTreeMap<_, _>, DecodeError>>()?;
     Membership::new(configs, nodes).map_err(|_| DecodeError::OutOfRange)
 }
@@ -147,7 +149,11 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
 
 /// The values of an entry, in the order of their heads.
 pub(crate) fn values(entry: &Entry) -> impl Iterator<Item = &Bytes> + Clone {
-    let record = if let EntryPayload::Normal(proposal) = &entry.payload { Some(&proposal.record) } else { None };
+    let record = if let EntryPayload::Normal(proposal) = &entry.payload {
+        Some(&proposal.record)
+    } else {
+        None
+    };
     record.into_iter().flat_map(|record| record.values())
 }
 
@@ -169,9 +175,11 @@ impl<'a> EncodedEntry<'a> {
         let id = log_id(bytes.take_varint()?, index);
         let payload = match bytes.take_u8()? {
             BLANK => EncodedPayload::Blank,
-            DATA => {
-                EncodedPayload::Data { evaluated_on: take_position(bytes)?, heads: bytes.take_bytes()?, values_len: bytes.take_varint()? }
-            }
+            DATA => EncodedPayload::Data {
+                evaluated_on: take_position(bytes)?,
+                heads: bytes.take_bytes()?,
+                values_len: bytes.take_varint()?,
+            },
             MEMBERSHIP => EncodedPayload::Membership(take_membership(bytes)?),
             _ => return Err(DecodeError::OutOfRange),
         };
@@ -189,7 +197,11 @@ impl<'a> EncodedEntry<'a> {
             EncodedPayload::Blank => EntryPayload::Blank,
             EncodedPayload::Data { evaluated_on, heads, .. } => {
                 let record = Arc::new(CommitRecord::decode(heads, own)?);
-                EntryPayload::Normal(Proposal { evaluated_on, heads: Bytes::copy_from_slice(heads), record })
+                EntryPayload::Normal(Proposal {
+                    evaluated_on,
+                    heads: Bytes::copy_from_slice(heads),
+                    record,
+                })
             }
             EncodedPayload::Membership(membership) => EntryPayload::Membership(membership),
         };
@@ -199,7 +211,10 @@ impl<'a> EncodedEntry<'a> {
 
 /// Takes so many bytes off the front.
 pub(crate) fn take_values(values: &mut Bytes, length: u64) -> Result<Bytes, DecodeError> {
-    let length = usize::try_from(length).ok().filter(|length| *length <= values.len()).ok_or(DecodeError::Truncated)?;
+    let length = usize::try_from(length)
+        .ok()
+        .filter(|length| *length <= values.len())
+        .ok_or(DecodeError::Truncated)?;
     Ok(values.split_to(length))
 }
 

@@ -49,9 +49,14 @@ pub(crate) struct CopyUnderWay(Arc<u64>);
 impl Followers {
     /// Notes that a node has accepted an append request.
     pub(crate) fn accepted(&self, id: u64, request: &AppendEntriesRequest<Types>) {
-        let (Some(last), mut progress) = (request.entries.last(), self.progress.lock()) else { return };
+        let (Some(last), mut progress) = (request.entries.last(), self.progress.lock()) else {
+            return;
+        };
         let is_behind = Some(last.log_id) < request.leader_commit;
-        let transfer = progress.get(&id).filter(|_| is_behind).map_or(Transfer::Entries, |(transfer, ..)| *transfer);
+        let transfer = progress
+            .get(&id)
+            .filter(|_| is_behind)
+            .map_or(Transfer::Entries, |(transfer, ..)| *transfer);
         progress.insert(id, (transfer, last.log_id.index + 1, Instant::now()));
     }
 
@@ -70,19 +75,26 @@ impl Followers {
 
     pub(crate) fn needs(&self) -> Vec<Need> {
         let (copies, progress) = (self.copies.lock(), self.progress.lock());
-        let copies = copies.iter().filter_map(Weak::upgrade).map(|from| (Transfer::Copy, *from, Instant::now()));
+        let copies = copies
+            .iter()
+            .filter_map(Weak::upgrade)
+            .map(|from| (Transfer::Copy, *from, Instant::now()));
         let all = progress.values().copied().chain(copies);
         all.map(|(transfer, from, since)| Need { transfer, from, idle: since.elapsed() }).collect()
     }
 
     /// Ends the transfers that need entries before this index.
     pub(crate) fn give_up_before(&self, index: u64) {
-        self.kept_from.send_if_modified(|kept_from| std::mem::replace(kept_from, index.max(*kept_from)) < index);
+        self.kept_from.send_if_modified(|kept_from| {
+            std::mem::replace(kept_from, index.max(*kept_from)) < index
+        });
     }
 
     /// Waits until the entry after this one is given up.
     pub(crate) async fn given_up(&self, previous: Option<LogId>) {
-        let is_given_up = |kept_from: &u64| previous.next_index() < *kept_from && !mutant::is("waits-for-a-full-follower");
+        let is_given_up = |kept_from: &u64| {
+            previous.next_index() < *kept_from && !mutant::is("waits-for-a-full-follower")
+        };
         // The sender is a part of this, so it is never closed.
         let _ = self.kept_from.subscribe().wait_for(is_given_up).await;
     }

@@ -23,10 +23,15 @@ impl<E: Replica> Member<E> {
         loop {
             sleep(POLL_INTERVAL * 2).await;
             let (own, contacts) = (self.eligibility(), self.contacts.last_round());
-            let healthier = contacts.iter().map(|contact| &contact.node).filter(|node| node.eligibility < own);
-            let next = self.best_successor(healthier.filter(|node| self.timing.supports_sync(node.sync_delay)));
+            let healthier =
+                contacts.iter().map(|contact| &contact.node).filter(|node| node.eligibility < own);
+            let next = self.best_successor(
+                healthier.filter(|node| self.timing.supports_sync(node.sync_delay)),
+            );
             let next = next.filter(|(_, lag)| *lag <= LAG_MAX && self.leads());
-            if let (true, Some((id, _))) = (std::mem::replace(&mut was_needed, next.is_some()), next) {
+            if let (true, Some((id, _))) =
+                (std::mem::replace(&mut was_needed, next.is_some()), next)
+            {
                 let (to, (_, problem)) = (format!("{id:016x}"), self.condition());
                 tracing::warn!(to, problem, "transferring leadership to a healthier node");
                 self.transfer(id).await;
@@ -38,7 +43,8 @@ impl<E: Replica> Member<E> {
     /// Hands the lead to the best other node, if this one has it.
     pub(crate) async fn hand_over(&self) {
         if self.raft.is_leader()
-            && let Some((id, _)) = self.best_successor(self.poll_all().await.iter().map(|contact| &contact.node))
+            && let Some((id, _)) =
+                self.best_successor(self.poll_all().await.iter().map(|contact| &contact.node))
             && self.transfer(id).await.is_none()
         {
             tracing::info!("no other node has taken over the lead yet: the cluster elects one");
@@ -55,22 +61,40 @@ impl<E: Replica> Member<E> {
         }
         let contact = self.poll_all().await.into_iter().find(|contact| contact.node.id == id);
         let node = &contact.ok_or_else(|| format!("node {id:016x} does not answer"))?.node;
-        match self.best_successor([node].into_iter().filter(|node| node.eligibility <= self.eligibility())) {
-            None => Err(format!("node {id:016x} is not fit to lead: {}", node.problem.as_deref().unwrap_or("it is starting or stopping"))),
-            Some((_, lag)) if lag > LAG_MAX => Err(format!("node {id:016x} is {lag} entries behind; try again once it has caught up")),
+        match self.best_successor(
+            [node].into_iter().filter(|node| node.eligibility <= self.eligibility()),
+        ) {
+            None => Err(format!(
+                "node {id:016x} is not fit to lead: {}",
+                node.problem.as_deref().unwrap_or("it is starting or stopping")
+            )),
+            Some((_, lag)) if lag > LAG_MAX => Err(format!(
+                "node {id:016x} is {lag} entries behind; try again once it has caught up"
+            )),
             Some(_) if self.transfer(id).await == Some(id) => Ok(()),
-            Some(_) => Err(format!("node {id:016x} did not take the lead in time; see `kvstore cluster status`")),
+            Some(_) => Err(format!(
+                "node {id:016x} did not take the lead in time; see `kvstore cluster status`"
+            )),
         }
     }
 
     /// The id of the best voter among these nodes, and the number of entries that it lacks. `None` also if this node does not lead.
-    fn best_successor<'a>(&self, nodes: impl Iterator<Item = &'a Introduction>) -> Option<(u64, u64)> {
+    fn best_successor<'a>(
+        &self,
+        nodes: impl Iterator<Item = &'a Introduction>,
+    ) -> Option<(u64, u64)> {
         let now = self.raft.metrics().borrow_watched().clone();
         let (matched, end) = (now.replication?, now.last_log_index?);
         let voters = now.membership_config.membership().get_joint_config().last()?;
-        let able = nodes.filter(|node| voters.contains(&node.id) && node.eligibility < Eligibility::CannotWrite);
-        let lags = able.filter_map(|node| Some((node, end.saturating_sub(matched.get(&node.id)?.as_ref()?.index))));
-        let best = lags.min_by_key(|(node, lag)| (*lag > LAG_MAX, node.eligibility, !self.timing.supports_sync(node.sync_delay), *lag));
+        let able = nodes.filter(|node| {
+            voters.contains(&node.id) && node.eligibility < Eligibility::CannotWrite
+        });
+        let lags = able.filter_map(|node| {
+            Some((node, end.saturating_sub(matched.get(&node.id)?.as_ref()?.index)))
+        });
+        let best = lags.min_by_key(|(node, lag)| {
+            (*lag > LAG_MAX, node.eligibility, !self.timing.supports_sync(node.sync_delay), *lag)
+        });
         best.map(|(node, lag)| (node.id, lag))
     }
 
@@ -79,6 +103,12 @@ impl<E: Replica> Member<E> {
     async fn transfer(&self, to: u64) -> Option<u64> {
         self.raft.trigger().transfer_leader(to).await.ok()?;
         let wait = self.raft.wait(Some(self.timing.request() / 2));
-        wait.metrics(|now| now.current_leader.is_some_and(|leader| leader != self.id), "another leader").await.ok()?.current_leader
+        wait.metrics(
+            |now| now.current_leader.is_some_and(|leader| leader != self.id),
+            "another leader",
+        )
+        .await
+        .ok()?
+        .current_leader
     }
 }

@@ -56,7 +56,8 @@ impl HistoryReader for Entries<'_> {
         let index = from.record;
         let Some(predecessor_run) = self.term_before(index)? else { return Ok(None) };
         let Some(entry) = self.entry(index)? else { return Ok(None) };
-        let proposal = if let EntryPayload::Normal(proposal) = &entry.payload { Some(proposal) } else { None };
+        let proposal =
+            if let EntryPayload::Normal(proposal) = &entry.payload { Some(proposal) } else { None };
         let no_changes = || encoded(|heads| CommitRecord::default().encode_heads(heads));
         let values = proposal.into_iter().flat_map(|proposal| proposal.record.values());
         let mut record = Record {
@@ -67,7 +68,9 @@ impl HistoryReader for Entries<'_> {
             values_len: values.clone().map(|value| value.len() as u64).sum(),
         };
         if wants_values(&record) {
-            let mut joined = BytesMut::with_capacity(usize::try_from(record.values_len).map_err(io::Error::other)?);
+            let mut joined = BytesMut::with_capacity(
+                usize::try_from(record.values_len).map_err(io::Error::other)?,
+            );
             values.for_each(|value| joined.extend_from_slice(value));
             record.values = joined.freeze();
         }

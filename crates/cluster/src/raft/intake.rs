@@ -41,14 +41,19 @@ impl Intake {
     }
 
     /// Hands entries or a heartbeat to Raft, and gives its answer once they are on disk. The error says why not.
-    pub(crate) async fn append(&self, mut request: AppendEntriesRequest<Types>) -> Result<AppendEntriesResponse<Types>, String> {
+    pub(crate) async fn append(
+        &self,
+        mut request: AppendEntriesRequest<Types>,
+    ) -> Result<AppendEntriesResponse<Types>, String> {
         // An older version may join its term to the commit index of a later one, which says nothing of this term's entries.
         request.leader_commit.take_if(|commit| commit.leader_id.term > request.vote.leader_id.term);
         if mutant::is("waits-for-a-full-follower") {
             return self.hand_on(request).await;
         }
         if request.entries.is_empty() {
-            return timeout(BACKLOG_WAIT_MAX, self.hand_on(request)).await.map_err(|_| self.refusal())?;
+            return timeout(BACKLOG_WAIT_MAX, self.hand_on(request))
+                .await
+                .map_err(|_| self.refusal())?;
         }
         let admitted = async {
             self.until_no_backlog().await;
@@ -70,11 +75,20 @@ impl Intake {
         let settled = async {
             let turn = self.turn.write().await;
             // Raft answers a heartbeat once it knows that all which it accepted before is on disk.
-            let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            let heartbeat = AppendEntriesRequest {
+                vote,
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: None,
+            };
             self.hand_on(heartbeat).await.map(|_| turn)
         };
         let _turn = timeout(COPY_WAIT_MAX, settled).await.map_err(|_| self.refusal())??;
-        self.raft.install_full_snapshot(vote, snapshot).await.map(|answer| answer.vote).map_err(|error| error.to_string())
+        self.raft
+            .install_full_snapshot(vote, snapshot)
+            .await
+            .map(|answer| answer.vote)
+            .map_err(|error| error.to_string())
     }
 
     /// Returns `None` while a snapshot is installed, and otherwise keeps an installation from starting.
@@ -82,7 +96,10 @@ impl Intake {
         self.turn.try_read().ok()
     }
 
-    async fn hand_on(&self, request: AppendEntriesRequest<Types>) -> Result<AppendEntriesResponse<Types>, String> {
+    async fn hand_on(
+        &self,
+        request: AppendEntriesRequest<Types>,
+    ) -> Result<AppendEntriesResponse<Types>, String> {
         self.raft.append_entries(request).await.map_err(|error| error.to_string())
     }
 
@@ -105,8 +122,12 @@ impl Intake {
     fn refusal(&self) -> String {
         let applied = *self.applied.borrow();
         match self.log.backlog(applied) {
-            Some(backlog @ (Backlog::Full | Backlog::Unapplied)) => format!("the node takes no entries: {backlog}"),
-            Some(Backlog::Unsynced) | None => format!("the node is busy; a sync of its log takes {:.1?}", self.log.sync_delay()),
+            Some(backlog @ (Backlog::Full | Backlog::Unapplied)) => {
+                format!("the node takes no entries: {backlog}")
+            }
+            Some(Backlog::Unsynced) | None => {
+                format!("the node is busy; a sync of its log takes {:.1?}", self.log.sync_delay())
+            }
         }
     }
 }

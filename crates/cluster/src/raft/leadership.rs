@@ -20,15 +20,29 @@ impl<E: Replica> Member<E> {
             let term = now.vote.leader_id.term;
             // Raft's metrics do not change while it waits for a stalled disk to store a vote. The log has the new term before the sync.
             let leader = match now.current_leader.filter(|_| self.log.raft_log.term() <= term) {
-                Some(id) if id == self.id => (now.state == ServerState::Leader).then_some(Leader::Here(term)),
-                Some(id) => now.membership_config.get_node(&id).map(|node| Leader::There { id, url: node.addr.clone(), term }),
+                Some(id) if id == self.id => {
+                    (now.state == ServerState::Leader).then_some(Leader::Here(term))
+                }
+                Some(id) => now.membership_config.get_node(&id).map(|node| Leader::There {
+                    id,
+                    url: node.addr.clone(),
+                    term,
+                }),
                 None => None,
             };
             let leader = leader.unwrap_or(Leader::None);
             if *self.leader.borrow() != leader {
-                let node = now.current_leader.filter(|_| leader != Leader::None).and_then(|id| now.membership_config.get_node(&id));
-                tracing::info!(leader = node.map_or("none", |node| &node.addr), term, "the cluster's leader");
-                metrics::counter!("kvstore_cluster_leader_changes_total").increment((leader != Leader::None).into());
+                let node = now
+                    .current_leader
+                    .filter(|_| leader != Leader::None)
+                    .and_then(|id| now.membership_config.get_node(&id));
+                tracing::info!(
+                    leader = node.map_or("none", |node| &node.addr),
+                    term,
+                    "the cluster's leader"
+                );
+                metrics::counter!("kvstore_cluster_leader_changes_total")
+                    .increment((leader != Leader::None).into());
                 self.leader.send_replace(leader);
             }
             tokio::select! {
@@ -53,7 +67,9 @@ impl<E: Replica> Member<E> {
             if self.clock.now().is_none() {
                 self.poll_round().await;
             }
-            let is_caught_up = async { self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term) };
+            let is_caught_up = async {
+                self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term)
+            };
             let may_lead = self.impediment().is_none() && self.clock.now().is_some();
             if !may_lead || !(mutant::is("leads-before-it-caught-up") || is_caught_up.await) {
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -61,10 +77,18 @@ impl<E: Replica> Member<E> {
             }
             self.log.lead(term);
             self.correct_clock();
-            let (engine, time) = (Arc::clone(&self.engine), StoreTime::new(Arc::clone(&self.clock.machine), self.engine.position().stamp));
-            let started = tokio::task::spawn_blocking(move || Writer::start(&engine, time, None, reclaim_every)).await;
+            let (engine, time) = (
+                Arc::clone(&self.engine),
+                StoreTime::new(Arc::clone(&self.clock.machine), self.engine.position().stamp),
+            );
+            let started = tokio::task::spawn_blocking(move || {
+                Writer::start(&engine, time, None, reclaim_every)
+            })
+            .await;
             // A leader without a writer would block the cluster, so the node exits and another one takes over.
-            let Ok(Ok(writer)) = started else { return self.state.fail("the threads of its writer could not be started".into()) };
+            let Ok(Ok(writer)) = started else {
+                return self.state.fail("the threads of its writer could not be started".into());
+            };
             let writer = Arc::new(writer);
             self.writer.send_replace(Some(Arc::clone(&writer)));
             tokio::select! {

@@ -57,9 +57,15 @@ impl Holders {
     fn hold(&self, file: &LogFile) -> bool {
         let for_restart = file.end > self.persisted && !mutant::is("purges-what-is-in-no-table");
         let for_listeners = file.later_bytes < self.kept.bytes && file.age <= self.kept.age;
-        let for_archive = self.archive.is_some_and(|held| held.holds(file.end, file.later_bytes, self.room_bytes));
+        let for_archive = self
+            .archive
+            .is_some_and(|held| held.holds(file.end, file.later_bytes, self.room_bytes));
         let gives_way = file.earlier_bytes < self.missing_bytes;
-        for_restart || !gives_way && (for_listeners || for_archive || self.nodes.iter().any(|need| self.node_holds(need, file)))
+        for_restart
+            || !gives_way
+                && (for_listeners
+                    || for_archive
+                    || self.nodes.iter().any(|need| self.node_holds(need, file)))
     }
 
     fn node_holds(&self, need: &Need, file: &LogFile) -> bool {
@@ -68,7 +74,8 @@ impl Holders {
             Transfer::Copy => (COPY_BYTES_MIN, COPY_IDLE_MAX),
             Transfer::Entries => (FOLLOWER_BYTES_MIN, FOLLOWER_IDLE_MAX),
         };
-        let bytes_max = self.data_bytes.max(bytes_min).saturating_add(self.kept.bytes).min(self.room_bytes / 2);
+        let bytes_max =
+            self.data_bytes.max(bytes_min).saturating_add(self.kept.bytes).min(self.room_bytes / 2);
         need.from < file.end && need.idle <= idle_max && file.later_bytes < bytes_max
     }
 }
@@ -87,14 +94,18 @@ impl<E: Replica> Member<E> {
         });
         let holders = match read.await {
             Ok(Ok((persisted, disk))) => self.holders(persisted, disk),
-            Ok(Err(error)) => return tracing::warn!(%error, "log files stay: it can't be read how much of them is in tables"),
+            Ok(Err(error)) => {
+                return tracing::warn!(%error, "log files stay: it can't be read how much of them is in tables");
+            }
             // The node is ending.
             Err(_) => return,
         };
-        let needless = log.oldest_files_while(|file| !holders.hold(file)).map_or(0, |file| file.end);
+        let needless =
+            log.oldest_files_while(|file| !holders.hold(file)).map_or(0, |file| file.end);
         // Also with nothing to purge: on a full disk the state machine waits, and notes no snapshot.
         let end = needless.min(self.snapshot_until(holders.persisted.max(needless)).await);
-        if let Some(last) = end.checked_sub(1).filter(|last| log.purged().is_none_or(|purged| purged.index < *last))
+        if let Some(last) =
+            end.checked_sub(1).filter(|last| log.purged().is_none_or(|purged| purged.index < *last))
             && self.raft.trigger().purge_log(last).await.is_ok()
         {
             log.followers().give_up_before(end);
@@ -104,9 +115,14 @@ impl<E: Replica> Member<E> {
     fn holders(&self, persisted: u64, disk: Option<Disk>) -> Holders {
         let log = &self.log.raft_log;
         let (log_bytes, floor_bytes) = (log.figures().bytes(), self.engine.floor_bytes());
-        let (free_bytes, used_bytes) = disk.map_or((u64::MAX, 0), |disk| (disk.free_bytes, disk.used_bytes));
+        let (free_bytes, used_bytes) =
+            disk.map_or((u64::MAX, 0), |disk| (disk.free_bytes, disk.used_bytes));
         // A quota has no number that could be asked for.
-        let refused_bytes = if log.is_full() || self.engine.refusal().is_some() { reserve::RUNNING_BYTES } else { 0 };
+        let refused_bytes = if log.is_full() || self.engine.refusal().is_some() {
+            reserve::RUNNING_BYTES
+        } else {
+            0
+        };
         Holders {
             persisted,
             kept: self.changes_kept,
@@ -114,7 +130,9 @@ impl<E: Replica> Member<E> {
             archive: self.engine.held_for_archive(),
             data_bytes: used_bytes.saturating_sub(log_bytes),
             room_bytes: free_bytes.saturating_add(log_bytes).saturating_sub(floor_bytes),
-            missing_bytes: bytes_to_free(floor_bytes, free_bytes).max(refused_bytes).max(self.snapshots.inbox.missing_bytes()),
+            missing_bytes: bytes_to_free(floor_bytes, free_bytes)
+                .max(refused_bytes)
+                .max(self.snapshots.inbox.missing_bytes()),
         }
     }
 
@@ -122,7 +140,11 @@ impl<E: Replica> Member<E> {
     async fn snapshot_until(&self, end: u64) -> u64 {
         let known = || self.raft.metrics().borrow_watched().snapshot.next_index();
         if known() < end && self.raft.trigger().snapshot().await.is_ok() {
-            let _ = self.raft.wait(Some(SNAPSHOT_WAIT_MAX)).metrics(|now| now.snapshot.next_index() >= end, "a snapshot").await;
+            let _ = self
+                .raft
+                .wait(Some(SNAPSHOT_WAIT_MAX))
+                .metrics(|now| now.snapshot.next_index() >= end, "a snapshot")
+                .await;
         }
         known()
     }

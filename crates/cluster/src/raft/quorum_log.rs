@@ -37,7 +37,14 @@ pub(crate) struct QuorumLog {
 
 impl QuorumLog {
     pub(crate) fn new(feed: Arc<ChangeFeed>, raft_log: RaftLog, proposals: Arc<Proposals>) -> Self {
-        Self { feed, raft_log, proposals, raft: OnceLock::new(), term: AtomicU64::new(0), stop: CancellationToken::new() }
+        Self {
+            feed,
+            raft_log,
+            proposals,
+            raft: OnceLock::new(),
+            term: AtomicU64::new(0),
+            stop: CancellationToken::new(),
+        }
     }
 
     /// Proposes to this node's Raft from now on.
@@ -56,7 +63,12 @@ impl QuorumLog {
         self.stop.cancel();
     }
 
-    async fn propose(&self, raft: &Raft, term: u64, proposal: Proposal) -> Result<Fate, EngineError> {
+    async fn propose(
+        &self,
+        raft: &Raft,
+        term: u64,
+        proposal: Proposal,
+    ) -> Result<Fate, EngineError> {
         // The others commit without this node's disk, so nothing else slows it down where its sync stands still.
         let has_room = tokio::select! {
             biased;
@@ -68,12 +80,18 @@ impl QuorumLog {
         }
         let fate = self.proposals.expect(term);
         let (responder, answer) = ProgressResponder::complete_only();
-        let proposed = raft.write(proposal).with_leader(committed_leader(term)).responder(responder).await;
+        let proposed =
+            raft.write(proposal).with_leader(committed_leader(term)).responder(responder).await;
         proposed.map_err(|error| EngineError::Write(format!("the cluster's log: {error}")))?;
         // These two alone say that it was not appended. Of any other error the state tells more.
         let refused = async {
             let answer = answer.await;
-            if !matches!(answer, Ok(Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::PreconditionFailed(_)))) {
+            if !matches!(
+                answer,
+                Ok(Err(
+                    ClientWriteError::ForwardToLeader(_) | ClientWriteError::PreconditionFailed(_)
+                ))
+            ) {
                 std::future::pending::<()>().await;
             }
         };
@@ -97,14 +115,19 @@ impl CommitLog for QuorumLog {
         // The log keeps entries for nodes that are behind. They must not keep request bodies alive, and the memory that these have reserved.
         for change in &mut record.keys {
             if let After::Put(_, value) = &mut change.after {
-                *value = kvstore_types::Value::from_stored(Bytes::copy_from_slice(&value.bytes), value.media_type.clone());
+                *value = kvstore_types::Value::from_stored(
+                    Bytes::copy_from_slice(&value.bytes),
+                    value.media_type.clone(),
+                );
             }
         }
         let proposal = Proposal::new(evaluated_on, record);
         match runtime.block_on(self.propose(raft, self.term.load(Ordering::Acquire), proposal))? {
             Fate::Applied => Ok(()),
             Fate::Never => Err(EngineError::Deposed),
-            Fate::Unknown => Err(EngineError::Write("the cluster did not say in time what became of it".into())),
+            Fate::Unknown => {
+                Err(EngineError::Write("the cluster did not say in time what became of it".into()))
+            }
         }
     }
 

@@ -30,7 +30,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_embedded::replication::{AppliedPosition, HighWaterMark, LogFigures, LogReader, Marked, Recovery, WriteAheadLog, mutant};
+use kvstore_embedded::replication::{
+    AppliedPosition, HighWaterMark, LogFigures, LogReader, Marked, Recovery, WriteAheadLog, mutant,
+};
 use kvstore_storage::MemoryPlan;
 use openraft::{LogIdOptionExt as _, impls::leader_id_std::LeaderId};
 use parking_lot::{Mutex, MutexGuard};
@@ -76,9 +78,9 @@ fn examine(dir: &Path, identity: &str) -> io::Result<(Recovery, AppliedPosition)
     let (last, _) = recovery.last();
     let reached = AppliedPosition { record: last.number, ..AppliedPosition::default() };
     match Marked::read(dir, identity, dir) {
-        Ok(marked) if marked.lost_until(reached).is_some() => {
-            Err(damaged("it ends before what this node has told the others that it keeps".to_owned()))
-        }
+        Ok(marked) if marked.lost_until(reached).is_some() => Err(damaged(
+            "it ends before what this node has told the others that it keeps".to_owned(),
+        )),
         Err(reason) if last.number > 0 => Err(damaged(reason)),
         _ => Ok((recovery, reached)),
     }
@@ -94,7 +96,10 @@ pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::
     let contents = Contents::read(&Files::new(LogReader::new(dir, identity)), None, 0)?;
     let (first, end) = contents.range();
     if first > applied.copied().next_index() {
-        let reason = format!("it begins with entry {first}, and the data end before entry {}", applied.copied().next_index());
+        let reason = format!(
+            "it begins with entry {first}, and the data end before entry {}",
+            applied.copied().next_index()
+        );
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     Ok(end - first)
@@ -105,18 +110,27 @@ impl RaftLog {
     ///
     /// # Errors
     /// It is damaged, or can't be read.
-    pub(crate) fn open(dir: &Path, identity: &str, applied: Option<&LogId>, memory: MemoryPlan) -> io::Result<Self> {
+    pub(crate) fn open(
+        dir: &Path,
+        identity: &str,
+        applied: Option<&LogId>,
+        memory: MemoryPlan,
+    ) -> io::Result<Self> {
         let (recovery, reached) = examine(dir, identity)?;
         recovery.cut(&dir.join("damaged"))?;
         let wal = WriteAheadLog::begin(dir, identity, &recovery)?;
         let mark = HighWaterMark::begin(dir, identity, dir, reached)?;
         let files = Files::new(wal.reader());
-        let mut contents = Contents::read(&files, applied, RECENT_BYTES_MAX.min(memory.in_flight / 2))?;
+        let mut contents =
+            Contents::read(&files, applied, RECENT_BYTES_MAX.min(memory.in_flight / 2))?;
         if mutant::is("resumes-without-its-vote") {
             contents.vote = None;
         }
         contents.closed = wal.closed_segments();
-        let (state, figures) = (Arc::new(LogState { contents: Mutex::new(contents), ..LogState::default() }), wal.figures());
+        let (state, figures) = (
+            Arc::new(LogState { contents: Mutex::new(contents), ..LogState::default() }),
+            wal.figures(),
+        );
         let writer = LogWriter::new(Arc::clone(&state), wal, mark);
         std::thread::Builder::new().name("raft-log".into()).spawn(move || writer.run())?;
         Ok(Self(Arc::new(OpenLog { state, files, figures, followers: Followers::default() })))
@@ -135,7 +149,10 @@ impl RaftLog {
     /// Has the log go on after what a state has already, with this node as the leader.
     pub(crate) fn begin_after(&self, last: LogId, node: u64) {
         let mut contents = self.contents();
-        contents.vote = Some(Vote { leader_id: LeaderId { term: last.leader_id.term, voted_for: node }, committed: true });
+        contents.vote = Some(Vote {
+            leader_id: LeaderId { term: last.leader_id.term, voted_for: node },
+            committed: true,
+        });
         contents.begin_after(Some(last));
         contents.queue.push(Step { previous: Some(last), entries: Vec::new(), flushed: None });
         self.0.state.changed.notify_all();
@@ -187,7 +204,10 @@ impl RaftLog {
     }
 
     /// The last of the oldest closed files of which all meet a condition. It is asked with the log locked.
-    pub(crate) fn oldest_files_while(&self, condition: impl FnMut(&LogFile) -> bool) -> Option<LogFile> {
+    pub(crate) fn oldest_files_while(
+        &self,
+        condition: impl FnMut(&LogFile) -> bool,
+    ) -> Option<LogFile> {
         self.contents().files().take_while(condition).last()
     }
 

@@ -8,7 +8,9 @@ use kvstore_storage::{Position, RecordId};
 use openraft::{
     BasicNode,
     impls::leader_id_std::LeaderId,
-    type_config::alias::{CommittedLeaderIdOf, EntryOf, LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf},
+    type_config::alias::{
+        CommittedLeaderIdOf, EntryOf, LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf,
+    },
     vote::RaftLeaderId as _,
 };
 
@@ -47,7 +49,8 @@ impl Proposal {
 
     /// What it takes in memory, about.
     pub(crate) fn bytes(&self) -> u64 {
-        2 * self.heads.len() as u64 + self.record.values().map(|value| value.len() as u64).sum::<u64>()
+        2 * self.heads.len() as u64
+            + self.record.values().map(|value| value.len() as u64).sum::<u64>()
     }
 }
 
@@ -59,7 +62,12 @@ impl fmt::Debug for Proposal {
 
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} keys up to revision {}", self.record.keys.len(), self.record.position.revision)
+        write!(
+            f,
+            "{} keys up to revision {}",
+            self.record.keys.len(),
+            self.record.position.revision
+        )
     }
 }
 

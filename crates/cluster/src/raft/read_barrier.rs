@@ -29,7 +29,8 @@ impl<E: Replica> Member<E> {
     pub(crate) async fn pass_barrier(&self) -> Result<(), StoreError> {
         let may_serve = || self.impediment().map_or(Ok(()), |reason| Err(StoreError::from(reason)));
         may_serve()?;
-        let has_passed = mutant::is("reads-without-a-barrier") || self.read_rounds.next_passes(self.timing.request()).await;
+        let has_passed = mutant::is("reads-without-a-barrier")
+            || self.read_rounds.next_passes(self.timing.request()).await;
         may_serve()?;
         if has_passed { Ok(()) } else { Err(self.read_error()) }
     }
@@ -40,7 +41,8 @@ impl<E: Replica> Member<E> {
     }
 
     pub(crate) fn read_error(&self) -> StoreError {
-        let is_behind = *self.state.applied().borrow() < self.read_rounds.committed.load(Ordering::Relaxed);
+        let is_behind =
+            *self.state.applied().borrow() < self.read_rounds.committed.load(Ordering::Relaxed);
         if is_behind { Reason::NodeBehind.into() } else { self.refusal() }
     }
 
@@ -72,7 +74,8 @@ impl<E: Replica> Member<E> {
     }
 
     async fn ask_read_index(&self, id: u64, url: &str) -> Option<u64> {
-        let answer = self.peers.call(id, url, Purpose::Control, READ_INDEX, Bytes::new()).await.ok()?;
+        let answer =
+            self.peers.call(id, url, Purpose::Control, READ_INDEX, Bytes::new()).await.ok()?;
         // A node that does not lead responds with nothing, or with 0 in message version 2.
         (&mut &answer[..]).take_varint().ok().filter(|committed| *committed > 0)
     }

@@ -37,7 +37,9 @@ impl ReadRounds {
     pub(crate) async fn next_passes(&self, within: Duration) -> bool {
         let (running, mut passed) = (self.started.load(Ordering::SeqCst), self.passed.subscribe());
         self.wanted.notify_one();
-        timeout(within, passed.wait_for(|passed| passed.is_some_and(|(round, _)| round > running))).await.is_ok()
+        timeout(within, passed.wait_for(|passed| passed.is_some_and(|(round, _)| round > running)))
+            .await
+            .is_ok()
     }
 
     pub(crate) fn has_passed_within(&self, period: Duration) -> bool {

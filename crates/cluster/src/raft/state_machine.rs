@@ -20,7 +20,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
-    codec::{CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_cluster_number, decode_stored_membership, encode_stored_membership},
+    codec::{
+        CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_cluster_number,
+        decode_stored_membership, encode_stored_membership,
+    },
     proposals::Proposals,
     raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
     term_starts,
@@ -57,11 +60,18 @@ struct Shared {
 impl StateMachine {
     /// # Errors
     /// What the engine keeps of the cluster can't be read.
-    pub(crate) fn new(replica: Arc<dyn Replica>, feed: Arc<ChangeFeed>, proposals: Arc<Proposals>) -> Result<Self, EngineError> {
+    pub(crate) fn new(
+        replica: Arc<dyn Replica>,
+        feed: Arc<ChangeFeed>,
+        proposals: Arc<Proposals>,
+    ) -> Result<Self, EngineError> {
         // Earlier versions skipped misplaced entries and stored their indexes. Watchers must not read those entries as changes.
         let skipped = replica.meta("passed-over")?.unwrap_or_default();
         let mut indexes = &skipped[..];
-        std::iter::from_fn(|| indexes.take_varint().ok()).last().into_iter().for_each(|index| feed.forget_until(index + 1));
+        std::iter::from_fn(|| indexes.take_varint().ok())
+            .last()
+            .into_iter()
+            .for_each(|index| feed.forget_until(index + 1));
         let shared = Shared {
             membership: Default::default(),
             snapshots: Snapshots::new(Arc::clone(&replica)),
@@ -119,7 +129,10 @@ impl StateMachine {
     }
 
     fn meta(&self) -> SnapshotMeta {
-        SnapshotMeta { last_log_id: entry_id(self.0.replica.applied()), last_membership: self.0.membership.lock().clone() }
+        SnapshotMeta {
+            last_log_id: entry_id(self.0.replica.applied()),
+            last_membership: self.0.membership.lock().clone(),
+        }
     }
 }
 
@@ -133,7 +146,11 @@ impl Shared {
         if let Some(number) = self.replica.meta(CLUSTER_NAME)? {
             self.feed.belongs_to(decode_cluster_number(&number)?);
         }
-        let membership = self.replica.meta(MEMBERSHIP_NAME)?.map(|bytes| decode_stored_membership(&bytes)).transpose()?;
+        let membership = self
+            .replica
+            .meta(MEMBERSHIP_NAME)?
+            .map(|bytes| decode_stored_membership(&bytes))
+            .transpose()?;
         *self.membership.lock() = membership.unwrap_or_default();
         *self.next_expiry.lock() = next_expiry(&*self.replica)?;
         self.publish(self.replica.applied().number);
@@ -159,8 +176,14 @@ impl Shared {
         self.proposals.reached(term);
         match &entry.payload {
             EntryPayload::Normal(proposal) => {
-                if mutant::is("leader-misses-a-change") && self.proposals.is_waiting() && id.number % 100 == 0 {
-                    self.replica.apply_next(id, &CommitRecord { keys: Vec::new(), ..(*proposal.record).clone() })?;
+                if mutant::is("leader-misses-a-change")
+                    && self.proposals.is_waiting()
+                    && id.number % 100 == 0
+                {
+                    self.replica.apply_next(
+                        id,
+                        &CommitRecord { keys: Vec::new(), ..(*proposal.record).clone() },
+                    )?;
                 } else {
                     self.replica.apply_next(id, &proposal.record)?;
                 }
@@ -172,10 +195,14 @@ impl Shared {
                 unchanged.meta.extend(term_starts::with_entry(&*self.replica, &entry.log_id)?);
                 if let EntryPayload::Membership(membership) = payload {
                     let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
-                    unchanged.meta.push((MEMBERSHIP_NAME.to_owned(), encode_stored_membership(&stored)));
+                    unchanged
+                        .meta
+                        .push((MEMBERSHIP_NAME.to_owned(), encode_stored_membership(&stored)));
                     if self.replica.meta(CLUSTER_NAME)?.is_none() {
                         let number = cluster_number(membership.voter_ids());
-                        unchanged.meta.push((CLUSTER_NAME.to_owned(), number.to_be_bytes().to_vec()));
+                        unchanged
+                            .meta
+                            .push((CLUSTER_NAME.to_owned(), number.to_be_bytes().to_vec()));
                         self.feed.belongs_to(number);
                     }
                     *self.membership.lock() = stored;
@@ -232,11 +259,19 @@ impl RaftStateMachine<Types> for StateMachine {
         self.clone()
     }
 
-    async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
+    async fn install_snapshot(
+        &mut self,
+        _: &SnapshotMeta,
+        snapshot: SnapshotData,
+    ) -> io::Result<()> {
         let shared = &self.0;
         tokio::task::block_in_place(|| match snapshot {
-            SnapshotData::Received(copy) => shared.replica.install(&copy.path).map_err(io::Error::other),
-            SnapshotData::Live(node) => shared.replica.install(&node.copy()?.path).map_err(io::Error::other),
+            SnapshotData::Received(copy) => {
+                shared.replica.install(&copy.path).map_err(io::Error::other)
+            }
+            SnapshotData::Live(node) => {
+                shared.replica.install(&node.copy()?.path).map_err(io::Error::other)
+            }
         })?;
         shared.proposals.abandon();
         shared.feed.restart(shared.replica.applied());
@@ -245,7 +280,10 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let meta = self.meta();
-        Ok(meta.last_log_id.is_some().then(|| Snapshot { meta, snapshot: SnapshotData::Live(self.0.snapshots.clone()) }))
+        Ok(meta
+            .last_log_id
+            .is_some()
+            .then(|| Snapshot { meta, snapshot: SnapshotData::Live(self.0.snapshots.clone()) }))
     }
 }
 

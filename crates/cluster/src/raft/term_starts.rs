@@ -21,7 +21,10 @@ fn load(replica: &dyn Replica) -> Result<Vec<(u64, u64)>, EngineError> {
 }
 
 /// The name and the value that an engine has to keep with the next entry, if that begins a term.
-pub(crate) fn with_entry(replica: &dyn Replica, next: &LogId) -> Result<Option<(String, Vec<u8>)>, EngineError> {
+pub(crate) fn with_entry(
+    replica: &dyn Replica,
+    next: &LogId,
+) -> Result<Option<(String, Vec<u8>)>, EngineError> {
     let (previous, term) = (replica.applied().run, next.leader_id.term);
     if previous == term {
         return Ok(None);

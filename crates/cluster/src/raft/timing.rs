@@ -51,7 +51,9 @@ impl Timing {
             false => return None,
         };
         let (measured, election) = (measured.as_millis(), self.election.as_millis());
-        Some(format!("{name} is {measured} ms, and --election-timeout-ms (now {election}) must be at least {factor} that on all nodes"))
+        Some(format!(
+            "{name} is {measured} ms, and --election-timeout-ms (now {election}) must be at least {factor} that on all nodes"
+        ))
     }
 
     pub(crate) fn raft_config(self) -> Result<Arc<Config>, ConfigError> {

@@ -17,13 +17,19 @@ impl Copy {
     }
 
     /// Reads all of it on a thread, which ends with this future.
-    pub(super) async fn verify(self: &Arc<Self>, replica: &Arc<dyn Replica>, origin: CopyOrigin) -> io::Result<()> {
+    pub(super) async fn verify(
+        self: &Arc<Self>,
+        replica: &Arc<dyn Replica>,
+        origin: CopyOrigin,
+    ) -> io::Result<()> {
         if mutant::is("sends-unverified-copies") {
             return Ok(());
         }
-        let (copy, replica, cancel) = (Arc::clone(self), Arc::clone(replica), CancellationToken::new());
+        let (copy, replica, cancel) =
+            (Arc::clone(self), Arc::clone(replica), CancellationToken::new());
         let _cancel = cancel.clone().drop_guard();
-        let verified = tokio::task::spawn_blocking(move || replica.verify(&copy.path, origin, &cancel));
+        let verified =
+            tokio::task::spawn_blocking(move || replica.verify(&copy.path, origin, &cancel));
         verified.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 }

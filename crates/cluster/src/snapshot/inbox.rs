@@ -66,7 +66,10 @@ impl Inbox {
         let needed = body.take_varint().map_err(damaged)?.saturating_add(reserve::START_BYTES);
         drop(self.transfers.lock().end());
         let free = self.free_bytes();
-        let before = std::mem::replace(&mut *self.refused.lock(), (free < needed).then(|| (needed, Instant::now())));
+        let before = std::mem::replace(
+            &mut *self.refused.lock(),
+            (free < needed).then(|| (needed, Instant::now())),
+        );
         if free >= needed {
             return Ok(());
         }
@@ -77,7 +80,9 @@ impl Inbox {
                 "the disk has no room for a copy of the cluster's data: this node stays behind until there is some"
             );
         }
-        let reason = format!("the node needs {needed} free bytes for a copy beside its own data, and has {free}");
+        let reason = format!(
+            "the node needs {needed} free bytes for a copy beside its own data, and has {free}"
+        );
         Err(io::Error::new(io::ErrorKind::StorageFull, reason))
     }
 
@@ -100,10 +105,15 @@ impl Inbox {
             }
             drop(transfers.end());
         }
-        transfers.current.get_or_insert_with(|| (Copy { path: folder.clone() }, Instant::now())).1 = Instant::now();
+        transfers
+            .current
+            .get_or_insert_with(|| (Copy { path: folder.clone() }, Instant::now()))
+            .1 = Instant::now();
         transfers.applied = self.replica.applied().number;
         let written = create_private_dir(&folder)
-            .and_then(|()| OpenOptions::new().create(true).truncate(false).write(true).open(folder.join(name)))
+            .and_then(|()| {
+                OpenOptions::new().create(true).truncate(false).write(true).open(folder.join(name))
+            })
             .and_then(|file| file.write_all_at(body, offset));
         written.inspect_err(|_| drop(transfers.end()))
     }
@@ -112,7 +122,11 @@ impl Inbox {
     pub(super) fn take_copy(&self, body: &mut &[u8]) -> io::Result<Copy> {
         let folder = self.folder(body)?;
         let mut transfers = self.transfers.lock();
-        let copy = transfers.is_current(&folder).then(|| transfers.end()).flatten().ok_or_else(given_up)?;
+        let copy = transfers
+            .is_current(&folder)
+            .then(|| transfers.end())
+            .flatten()
+            .ok_or_else(given_up)?;
         drop(transfers);
         for file in fs::read_dir(&folder)? {
             File::open(file?.path())?.sync_all()?;
@@ -124,8 +138,13 @@ impl Inbox {
     /// Removes a copy whose sender has fallen silent. Blocks, but not for a piece that is being written.
     pub(crate) fn remove_if_idle(&self, now: Instant) {
         let Some(mut transfers) = self.transfers.try_lock() else { return };
-        let silence_max = if self.replica.applied().number > transfers.applied { SILENCE_WITH_ENTRIES_MAX } else { SILENCE_MAX };
-        if transfers.current.as_ref().is_some_and(|(_, last_piece)| now - *last_piece > silence_max) {
+        let silence_max = if self.replica.applied().number > transfers.applied {
+            SILENCE_WITH_ENTRIES_MAX
+        } else {
+            SILENCE_MAX
+        };
+        if transfers.current.as_ref().is_some_and(|(_, last_piece)| now - *last_piece > silence_max)
+        {
             drop(transfers.end());
         }
     }
@@ -146,6 +165,7 @@ fn given_up() -> io::Error {
 /// Takes a name that can't lead out of its folder.
 fn plain<'a>(body: &mut &'a [u8]) -> io::Result<&'a str> {
     let name = text(body.take_bytes().map_err(damaged)?).map_err(damaged)?;
-    let is_plain = Path::new(name).components().count() == 1 && !name.starts_with('.') && !name.contains('/');
+    let is_plain =
+        Path::new(name).components().count() == 1 && !name.starts_with('.') && !name.contains('/');
     if is_plain { Ok(name) } else { Err(io::ErrorKind::InvalidInput.into()) }
 }

@@ -36,12 +36,20 @@ impl Recipient<'_> {
     /// Calls the node, which has to read so many bytes before it answers.
     pub(super) async fn call(&self, kind: u8, body: Bytes, bytes: u64) -> io::Result<Bytes> {
         let limit = PIECE_WAIT_MAX + Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND_MIN);
-        tokio::time::timeout(limit, self.peers.call(self.id, self.url, Purpose::Snapshots, kind, body)).await?.map_err(io::Error::other)
+        tokio::time::timeout(
+            limit,
+            self.peers.call(self.id, self.url, Purpose::Snapshots, kind, body),
+        )
+        .await?
+        .map_err(io::Error::other)
     }
 
     /// Finds out whether the node is there.
     pub(super) async fn reach(&self) -> io::Result<()> {
-        tokio::time::timeout(PIECE_WAIT_MAX, self.peers.poll(self.id, self.url)).await?.map(drop).map_err(io::Error::other)
+        tokio::time::timeout(PIECE_WAIT_MAX, self.peers.poll(self.id, self.url))
+            .await?
+            .map(drop)
+            .map_err(io::Error::other)
     }
 
     pub(super) async fn send_files(&self, copy: &Copy) -> io::Result<()> {
@@ -53,7 +61,9 @@ impl Recipient<'_> {
                 piece.put_bytes(copy.session().as_bytes());
                 piece.put_bytes(file.file_name().to_string_lossy().as_bytes());
                 piece.put_varint(offset);
-                let read = tokio::task::block_in_place(|| from.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut piece))?;
+                let read = tokio::task::block_in_place(|| {
+                    from.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut piece)
+                })?;
                 // An empty file is a file too.
                 if read > 0 || offset == 0 {
                     self.call(SNAPSHOT_PIECE, piece.into(), 0).await?;

@@ -14,8 +14,8 @@ use super::{
     batch_codec::{decode_batch, decode_restore, encode_answer},
     link::Answers,
     messages::{
-        self, APPEND, CHANGE_MEMBERS, HOLDS_ENTRY, LEAD, PRE_VOTE, READ_INDEX, RESTORE, SNAPSHOT_END, SNAPSHOT_OFFER, SNAPSHOT_PIECE,
-        TIMED_WRITE, TRANSFER, VOTE, WHO, WRITE,
+        self, APPEND, CHANGE_MEMBERS, HOLDS_ENTRY, LEAD, PRE_VOTE, READ_INDEX, RESTORE,
+        SNAPSHOT_END, SNAPSHOT_OFFER, SNAPSHOT_PIECE, TIMED_WRITE, TRANSFER, VOTE, WHO, WRITE,
     },
 };
 use crate::{
@@ -40,14 +40,23 @@ impl<E: Replica> Answers for Member<E> {
                 Ok(encode_answer(&answer, self.engine.applied().number))
             }
             RESTORE => {
-                let answer = self.restore_here(Arc::new(decode_restore(&body).map_err(garbled)?)).await;
+                let answer =
+                    self.restore_here(Arc::new(decode_restore(&body).map_err(garbled)?)).await;
                 Ok(encode_answer(&answer, self.engine.applied().number))
             }
-            READ_INDEX => Ok(self.read_index().await.map_or_else(Bytes::new, |committed| encoded(|out| out.put_varint(committed)))),
-            CHANGE_MEMBERS | LEAD => self.change_members_here(&decode_change(&body).map_err(garbled)?).await.map(|()| Bytes::new()),
+            READ_INDEX => Ok(self
+                .read_index()
+                .await
+                .map_or_else(Bytes::new, |committed| encoded(|out| out.put_varint(committed)))),
+            CHANGE_MEMBERS | LEAD => self
+                .change_members_here(&decode_change(&body).map_err(garbled)?)
+                .await
+                .map(|()| Bytes::new()),
             HOLDS_ENTRY => self.holds_entry(&body).await.map_err(garbled),
             WHO => Ok(self.introduction().encode()),
-            _ if self.exclusion.has_diverged() => Err("the node has diverged from its cluster".into()),
+            _ if self.exclusion.has_diverged() => {
+                Err("the node has diverged from its cluster".into())
+            }
             _ => self.answer_raft(kind, body).await,
         }
     }
@@ -71,7 +80,8 @@ impl<E: Replica> Member<E> {
         match kind {
             APPEND => {
                 let (request, known_end) = messages::decode_append(&body).map_err(garbled)?;
-                let (vote, previous, is_heartbeat) = (request.vote, request.prev_log_id, request.entries.is_empty());
+                let (vote, previous, is_heartbeat) =
+                    (request.vote, request.prev_log_id, request.entries.is_empty());
                 self.check_log_end(known_end)?;
                 self.check_leader(vote).await?;
                 self.check_entries(&request)?;
@@ -88,15 +98,28 @@ impl<E: Replica> Member<E> {
                     self.check_log_end(known_end)?;
                 }
                 self.check_candidate(&request)?;
-                let answer = if kind == VOTE { self.raft.vote(request).await } else { self.raft.pre_vote(request).await };
+                let answer = if kind == VOTE {
+                    self.raft.vote(request).await
+                } else {
+                    self.raft.pre_vote(request).await
+                };
                 Ok(messages::encode_voted(&answer.map_err(failed)?))
             }
             TRANSFER => {
                 let request = messages::decode_transfer(&body).map_err(garbled)?;
-                self.raft.handle_transfer_leader(request).await.map_err(failed)?.map(|()| Bytes::new()).map_err(failed)
+                self.raft
+                    .handle_transfer_leader(request)
+                    .await
+                    .map_err(failed)?
+                    .map(|()| Bytes::new())
+                    .map_err(failed)
             }
-            SNAPSHOT_OFFER => tokio::task::block_in_place(|| inbox.take_offer(&body)).map(|()| Bytes::new()).map_err(failed),
-            SNAPSHOT_PIECE => tokio::task::block_in_place(|| inbox.take_piece(&body)).map(|()| Bytes::new()).map_err(failed),
+            SNAPSHOT_OFFER => tokio::task::block_in_place(|| inbox.take_offer(&body))
+                .map(|()| Bytes::new())
+                .map_err(failed),
+            SNAPSHOT_PIECE => tokio::task::block_in_place(|| inbox.take_piece(&body))
+                .map(|()| Bytes::new())
+                .map_err(failed),
             SNAPSHOT_END => {
                 let (vote, snapshot) = self.snapshots.finish(&body).await.map_err(failed)?;
                 self.check_leader(vote).await?;
@@ -112,8 +135,15 @@ impl<E: Replica> Member<E> {
     async fn heartbeat_holds(&self, vote: Vote, previous: Option<LogId>) {
         tokio::time::sleep(self.timing.heartbeat() / 16).await;
         let flushed = self.raft.watch_log_progress().get();
-        let is_flushed = flushed.is_some_and(|flushed| flushed.vote == vote && flushed.last_log_id >= previous);
-        if !(is_flushed && self.raft.with_raft_state(move |state| *state.vote_ref() == vote).await.unwrap_or(false)) {
+        let is_flushed =
+            flushed.is_some_and(|flushed| flushed.vote == vote && flushed.last_log_id >= previous);
+        if !(is_flushed
+            && self
+                .raft
+                .with_raft_state(move |state| *state.vote_ref() == vote)
+                .await
+                .unwrap_or(false))
+        {
             std::future::pending().await
         }
     }

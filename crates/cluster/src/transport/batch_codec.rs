@@ -3,13 +3,15 @@
 use bytes::Bytes;
 use kvstore_storage::{Reason, RefusalClass, StoreError};
 use kvstore_types::{
-    Applied, Condition, DecodeError, FailedCondition, IdempotencyKey, Item, ItemOutcome, Kind, Mutation, Outcome, RequestHash,
-    RestoreBatch, RestoreItem, RestoreOutcome, Revision, Ttl, UnfitItem, WriteBatch,
+    Applied, Condition, DecodeError, FailedCondition, IdempotencyKey, Item, ItemOutcome, Kind,
+    Mutation, Outcome, RequestHash, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Ttl,
+    UnfitItem, WriteBatch,
     encoding::{Reader as _, Writer as _},
 };
 
 use super::parts_codec::{
-    Body, Decoded, put_optional_header, put_patch, put_unfit, put_value, take_optional_header, take_patch, take_ttl, take_unfit,
+    Body, Decoded, put_optional_header, put_patch, put_unfit, put_value, take_optional_header,
+    take_patch, take_ttl, take_unfit,
 };
 
 /// What a node says to a write that it was sent.
@@ -121,7 +123,9 @@ pub(crate) fn encode_restore(batch: &RestoreBatch) -> Bytes {
 pub(crate) fn decode_restore(body: &Bytes) -> Decoded<RestoreBatch> {
     let body = &mut Body::new(body);
     let expected = Revision(body.number()?);
-    let items = body.list(|body| Ok(RestoreItem { key: body.key()?, header: body.header()?, value: body.value()? }))?;
+    let items = body.list(|body| {
+        Ok(RestoreItem { key: body.key()?, header: body.header()?, value: body.value()? })
+    })?;
     RestoreBatch::new(expected, items).map_err(|_| DecodeError::OutOfRange)
 }
 
@@ -134,7 +138,9 @@ fn put_failed(out: &mut Vec<u8>, failed: &[FailedCondition]) {
 }
 
 fn take_failed(body: &mut Body<'_>) -> Decoded<Vec<FailedCondition>> {
-    body.list(|body| Ok(FailedCondition { index: body.size()?, current: take_optional_header(body)? }))
+    body.list(|body| {
+        Ok(FailedCondition { index: body.size()?, current: take_optional_header(body)? })
+    })
 }
 
 /// An outcome that can be sent.
@@ -192,7 +198,11 @@ impl Sent for Outcome {
             2 => Ok(Self::Unchanged),
             3 => Ok(Self::ConditionFailed(take_failed(body)?)),
             4 => Ok(Self::IdempotencyMismatch),
-            5 => Ok(Self::Unfit(body.list(|body| Ok(UnfitItem { index: body.size()?, reason: take_unfit(body)? }))?)),
+            5 => {
+                Ok(Self::Unfit(body.list(|body| {
+                    Ok(UnfitItem { index: body.size()?, reason: take_unfit(body)? })
+                })?))
+            }
             _ => Err(DecodeError::OutOfRange),
         }
     }
@@ -278,7 +288,10 @@ fn put_error(out: &mut Vec<u8>, error: &StoreError) {
         StoreError::Damaged(what) => (8, 0, what.as_str(), ""),
         StoreError::Read(reason) => (9, 0, reason.as_str(), ""),
         StoreError::TooLarge { limit } => (10, *limit, "", ""),
-        StoreError::Checkpoint(_) | StoreError::Members(_) | StoreError::Purged | StoreError::NotSupported(_) => {
+        StoreError::Checkpoint(_)
+        | StoreError::Members(_)
+        | StoreError::Purged
+        | StoreError::NotSupported(_) => {
             (0, 0, "the leader answered something else", Reason::StoreFailed.word())
         }
     };
@@ -292,7 +305,11 @@ fn take_error(body: &mut Body<'_>) -> Decoded<StoreError> {
     let (tag, number) = (body.tag()?, body.number()?);
     let cause = body.text()?.to_owned();
     let word = body.text()?;
-    let reason = Reason::ALL.iter().copied().find(|reason| reason.word() == word).unwrap_or(Reason::Unspecified);
+    let reason = Reason::ALL
+        .iter()
+        .copied()
+        .find(|reason| reason.word() == word)
+        .unwrap_or(Reason::Unspecified);
     Ok(match tag {
         0 => reason.outcome_unknown(cause),
         1 | 2 if cause.is_empty() => reason.into(),

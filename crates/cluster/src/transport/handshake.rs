@@ -23,7 +23,9 @@ pub(crate) struct Secrets {
 
 impl Secrets {
     pub(crate) fn new(own: &str, also: Option<&str>) -> Self {
-        let derive = |text: &str| blake3::derive_key("kvstore 2026 links between the nodes of a cluster", text.as_bytes());
+        let derive = |text: &str| {
+            blake3::derive_key("kvstore 2026 links between the nodes of a cluster", text.as_bytes())
+        };
         Self { own: derive(own), also: also.map(derive) }
     }
 }
@@ -42,13 +44,15 @@ fn other_secret(id: u64) -> io::Error {
 
 fn hello(id: u64) -> io::Result<Vec<u8>> {
     let mut hello = [&GREETING[..], &id.to_le_bytes(), &[0; 32]].concat();
-    getrandom::fill(hello.get_mut(GREETING.len() + 8..).unwrap_or_default()).map_err(io::Error::other)?;
+    getrandom::fill(hello.get_mut(GREETING.len() + 8..).unwrap_or_default())
+        .map_err(io::Error::other)?;
     Ok(hello)
 }
 
 fn id_in(hello: &[u8]) -> io::Result<u64> {
     let id = hello.strip_prefix(GREETING).and_then(|rest| rest.first_chunk::<8>());
-    id.map(|id| u64::from_le_bytes(*id)).ok_or_else(|| refused("what answers there is no node of a cluster, or of another version"))
+    id.map(|id| u64::from_le_bytes(*id))
+        .ok_or_else(|| refused("what answers there is no node of a cluster, or of another version"))
 }
 
 /// Greets the node that was called, and gives its id.

@@ -24,7 +24,10 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use kvstore_storage::Reservation;
 use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufWriter, ReadHalf, WriteHalf},
+    io::{
+        AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufWriter, ReadHalf,
+        WriteHalf,
+    },
     sync::{mpsc, oneshot},
     task::JoinSet,
     time::timeout,
@@ -111,7 +114,12 @@ struct LinkState {
 
 impl Link {
     /// `purpose` is set if this node dialled the connection.
-    pub(crate) fn start(stream: BoxStream, peer: u64, purpose: Option<u8>, endpoint: Arc<Endpoint>) -> Self {
+    pub(crate) fn start(
+        stream: BoxStream,
+        peer: u64,
+        purpose: Option<u8>,
+        endpoint: Arc<Endpoint>,
+    ) -> Self {
         let (reader, writer) = tokio::io::split(stream);
         let (frames, queue) = mpsc::channel(QUEUE_MAX);
         if let Some(purpose) = purpose {
@@ -120,8 +128,16 @@ impl Link {
         }
         let direction = if purpose.is_some() { 0 } else { REVERSE };
         let (pending, next_call) = (Mutex::default(), AtomicU64::new(direction + 1));
-        let state = Arc::new(LinkState { frames, pending, next_call, direction, offer: OnceLock::new(), ended: CancellationToken::new() });
-        let (mut task, shared, guard) = (JoinSet::new(), Arc::clone(&state), state.ended.clone().drop_guard());
+        let state = Arc::new(LinkState {
+            frames,
+            pending,
+            next_call,
+            direction,
+            offer: OnceLock::new(),
+            ended: CancellationToken::new(),
+        });
+        let (mut task, shared, guard) =
+            (JoinSet::new(), Arc::clone(&state), state.ended.clone().drop_guard());
         task.spawn(async move {
             let _ends_the_link = guard;
             tokio::select! {
@@ -149,8 +165,14 @@ impl Link {
     /// Calls the other node.
     pub(crate) async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, CallError> {
         // Nothing is awaited between registering and queueing the call, so a caller that gives up leaves no entry without a request.
-        let permit = self.state.frames.reserve().await.map_err(|_| CallError::NotSent("the connection has ended".into()))?;
-        let (call, (sender, answer)) = (self.state.next_call.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        let permit = self
+            .state
+            .frames
+            .reserve()
+            .await
+            .map_err(|_| CallError::NotSent("the connection has ended".into()))?;
+        let (call, (sender, answer)) =
+            (self.state.next_call.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         self.state.pending.lock().insert(call, sender);
         permit.send(Frame { call, kind, body });
         let answer = tokio::select! {
@@ -159,18 +181,27 @@ impl Link {
             () = self.ended() => None,
         };
         let Frame { kind, body, .. } = answer.ok_or(CallError::Lost)?;
-        if kind == FAILED { Err(CallError::Rejected(String::from_utf8_lossy(&body).into_owned())) } else { Ok(body) }
+        if kind == FAILED {
+            Err(CallError::Rejected(String::from_utf8_lossy(&body).into_owned()))
+        } else {
+            Ok(body)
+        }
     }
 }
 
 impl LinkState {
     /// Delivers answers, and answers calls, several at a time, until the connection ends or is silent.
-    async fn receive(&self, mut reader: ReadHalf<BoxStream>, endpoint: &Endpoint) -> io::Result<()> {
+    async fn receive(
+        &self,
+        mut reader: ReadHalf<BoxStream>,
+        endpoint: &Endpoint,
+    ) -> io::Result<()> {
         let mut buffer = BytesMut::with_capacity(64 << 10);
         let mut calls = JoinSet::new();
         loop {
             let mut head = take(&mut reader, &mut buffer, HEAD_BYTES).await?;
-            let (length, call, kind) = (head.get_u32_le() as usize, head.get_u64_le(), head.get_u8());
+            let (length, call, kind) =
+                (head.get_u32_le() as usize, head.get_u64_le(), head.get_u8());
             if length > FRAME_BYTES_MAX {
                 return Err(io::ErrorKind::InvalidData.into());
             }
@@ -181,16 +212,29 @@ impl LinkState {
             } else if call & REVERSE == self.direction {
                 let body = take(&mut reader, &mut buffer, length).await?;
                 // The caller may have given up.
-                let _ = self.pending.lock().remove(&call).map(|caller| caller.send(Frame { call, kind, body }));
+                let _ = self
+                    .pending
+                    .lock()
+                    .remove(&call)
+                    .map(|caller| caller.send(Frame { call, kind, body }));
             } else {
                 let handler = endpoint.handler.get().and_then(Weak::upgrade);
-                let room = if let Some(handler) = &handler { handler.room_for(kind, length as u64).await } else { None };
-                let (body, frames) = (take(&mut reader, &mut buffer, length).await?, self.frames.clone());
+                let room = if let Some(handler) = &handler {
+                    handler.room_for(kind, length as u64).await
+                } else {
+                    None
+                };
+                let (body, frames) =
+                    (take(&mut reader, &mut buffer, length).await?, self.frames.clone());
                 calls.spawn(async move {
                     let _room = room;
-                    let answer =
-                        if let Some(handler) = handler { handler.answer(kind, body).await } else { Err("the node is starting".into()) };
-                    let (kind, body) = answer.map_or_else(|reason| (FAILED, reason.into()), |body| (kind, body));
+                    let answer = if let Some(handler) = handler {
+                        handler.answer(kind, body).await
+                    } else {
+                        Err("the node is starting".into())
+                    };
+                    let (kind, body) =
+                        answer.map_or_else(|reason| (FAILED, reason.into()), |body| (kind, body));
                     // The link may have ended.
                     let _ = frames.send(Frame { call, kind, body }).await;
                 });
@@ -200,7 +244,11 @@ impl LinkState {
     }
 }
 
-async fn take(reader: &mut ReadHalf<BoxStream>, buffer: &mut BytesMut, length: usize) -> io::Result<Bytes> {
+async fn take(
+    reader: &mut ReadHalf<BoxStream>,
+    buffer: &mut BytesMut,
+    length: usize,
+) -> io::Result<Bytes> {
     buffer.reserve(length.saturating_sub(buffer.len()));
     while buffer.len() < length {
         if timeout(SILENCE_MAX, reader.read_buf(buffer)).await?? == 0 {
@@ -217,8 +265,14 @@ async fn send(writer: WriteHalf<BoxStream>, mut queue: mpsc::Receiver<Frame>) ->
             writer.flush().await?;
         }
         let keepalive = Some(Frame { call: 0, kind: KEEPALIVE, body: Bytes::new() });
-        let Some(Frame { call, kind, body }) = timeout(KEEPALIVE_EVERY, queue.recv()).await.unwrap_or(keepalive) else { return Ok(()) };
-        writer.write_all(&u32::try_from(body.len()).map_err(io::Error::other)?.to_le_bytes()).await?;
+        let Some(Frame { call, kind, body }) =
+            timeout(KEEPALIVE_EVERY, queue.recv()).await.unwrap_or(keepalive)
+        else {
+            return Ok(());
+        };
+        writer
+            .write_all(&u32::try_from(body.len()).map_err(io::Error::other)?.to_le_bytes())
+            .await?;
         writer.write_all(&call.to_le_bytes()).await?;
         writer.write_all(&[kind]).await?;
         writer.write_all(&body).await?;

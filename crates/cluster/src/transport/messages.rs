@@ -8,7 +8,9 @@ use kvstore_types::{
     DecodeError,
     encoding::{Reader as _, Writer as _},
 };
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 
 use crate::raft::{
     codec::{self, EncodedEntry, encoded, put_log_id, put_vote, take_cast_vote, take_log_id},
@@ -38,7 +40,10 @@ pub(crate) const LEAD: u8 = 21;
 pub(crate) const TIMED_WRITE: u8 = 23;
 
 /// `known_end` is the recipient's log end as the sender knows it (`log_ends.rs`). It comes last, because version 2 does not send it.
-pub(crate) fn encode_append(request: &AppendEntriesRequest<Types>, known_end: Option<LogId>) -> Bytes {
+pub(crate) fn encode_append(
+    request: &AppendEntriesRequest<Types>,
+    known_end: Option<LogId>,
+) -> Bytes {
     let mut heads = Vec::with_capacity(256);
     put_vote(&mut heads, Some(&request.vote));
     put_log_id(&mut heads, request.prev_log_id.as_ref());
@@ -47,13 +52,16 @@ pub(crate) fn encode_append(request: &AppendEntriesRequest<Types>, known_end: Op
     request.entries.iter().for_each(|entry| codec::put_entry(&mut heads, entry));
     put_log_id(&mut heads, known_end.as_ref());
     let values = request.entries.iter().flat_map(codec::values);
-    let mut out = Vec::with_capacity(heads.len() + 8 + values.clone().map(Bytes::len).sum::<usize>());
+    let mut out =
+        Vec::with_capacity(heads.len() + 8 + values.clone().map(Bytes::len).sum::<usize>());
     out.put_bytes(&heads);
     values.for_each(|value| out.extend_from_slice(value));
     out.into()
 }
 
-pub(crate) fn decode_append(body: &Bytes) -> Result<(AppendEntriesRequest<Types>, Option<LogId>), DecodeError> {
+pub(crate) fn decode_append(
+    body: &Bytes,
+) -> Result<(AppendEntriesRequest<Types>, Option<LogId>), DecodeError> {
     let mut rest = &body[..];
     let heads = &mut rest.take_bytes()?;
     let mut values = body.slice_ref(rest);
@@ -61,9 +69,15 @@ pub(crate) fn decode_append(body: &Bytes) -> Result<(AppendEntriesRequest<Types>
     let (prev_log_id, leader_commit) = (take_log_id(heads)?, take_log_id(heads)?);
     let first = prev_log_id.map_or(0, |id| id.index + 1);
     let count = heads.take_varint()?;
-    let entries = (first..first.saturating_add(count)).map(|index| EncodedEntry::take(heads, index)?.decode(&mut values));
+    let entries = (first..first.saturating_add(count))
+        .map(|index| EncodedEntry::take(heads, index)?.decode(&mut values));
     Ok((
-        AppendEntriesRequest { vote, prev_log_id, entries: entries.collect::<Result<_, _>>()?, leader_commit },
+        AppendEntriesRequest {
+            vote,
+            prev_log_id,
+            entries: entries.collect::<Result<_, _>>()?,
+            leader_commit,
+        },
         take_log_id(heads).ok().flatten(),
     ))
 }
@@ -83,7 +97,9 @@ pub(crate) fn encode_appended(answer: &AppendEntriesResponse<Types>) -> Bytes {
     })
 }
 
-pub(crate) fn decode_appended(mut body: &[u8]) -> Result<AppendEntriesResponse<Types>, DecodeError> {
+pub(crate) fn decode_appended(
+    mut body: &[u8],
+) -> Result<AppendEntriesResponse<Types>, DecodeError> {
     match body.take_u8()? {
         0 => Ok(AppendEntriesResponse::Success),
         1 => Ok(AppendEntriesResponse::PartialSuccess(take_log_id(&mut body)?)),
@@ -102,9 +118,14 @@ pub(crate) fn encode_vote(request: &VoteRequest<Types>, known_end: Option<LogId>
     })
 }
 
-pub(crate) fn decode_vote(mut body: &[u8]) -> Result<(VoteRequest<Types>, Option<LogId>), DecodeError> {
+pub(crate) fn decode_vote(
+    mut body: &[u8],
+) -> Result<(VoteRequest<Types>, Option<LogId>), DecodeError> {
     let (vote, last_log_id) = (take_cast_vote(&mut body)?, take_log_id(&mut body)?);
-    Ok((VoteRequest { vote, last_log_id, leadership_transfer: body.take_u8()? != 0 }, take_log_id(&mut body).ok().flatten()))
+    Ok((
+        VoteRequest { vote, last_log_id, leadership_transfer: body.take_u8()? != 0 },
+        take_log_id(&mut body).ok().flatten(),
+    ))
 }
 
 pub(crate) fn encode_voted(answer: &VoteResponse<Types>) -> Bytes {
@@ -116,7 +137,11 @@ pub(crate) fn encode_voted(answer: &VoteResponse<Types>) -> Bytes {
 }
 
 pub(crate) fn decode_voted(mut body: &[u8]) -> Result<VoteResponse<Types>, DecodeError> {
-    Ok(VoteResponse { vote: take_cast_vote(&mut body)?, last_log_id: take_log_id(&mut body)?, vote_granted: body.take_u8()? != 0 })
+    Ok(VoteResponse {
+        vote: take_cast_vote(&mut body)?,
+        last_log_id: take_log_id(&mut body)?,
+        vote_granted: body.take_u8()? != 0,
+    })
 }
 
 pub(crate) fn encode_transfer(request: &TransferLeaderRequest<Types>) -> Bytes {
@@ -127,6 +152,12 @@ pub(crate) fn encode_transfer(request: &TransferLeaderRequest<Types>) -> Bytes {
     })
 }
 
-pub(crate) fn decode_transfer(mut body: &[u8]) -> Result<TransferLeaderRequest<Types>, DecodeError> {
-    Ok(TransferLeaderRequest::new(take_cast_vote(&mut body)?, body.take_varint()?, take_log_id(&mut body)?))
+pub(crate) fn decode_transfer(
+    mut body: &[u8],
+) -> Result<TransferLeaderRequest<Types>, DecodeError> {
+    Ok(TransferLeaderRequest::new(
+        take_cast_vote(&mut body)?,
+        body.take_varint()?,
+        take_log_id(&mut body)?,
+    ))
 }

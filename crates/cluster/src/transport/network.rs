@@ -10,8 +10,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-        VoteResponse,
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tokio::time::timeout;
@@ -70,10 +70,18 @@ fn garbled(error: DecodeError) -> RPCError<Types> {
 impl Connection {
     /// Sends a small request. Raft enforces the timeouts of these itself.
     async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, RPCError<Types>> {
-        self.network.peers.call(self.id, &self.url, Purpose::Control, kind, body).await.map_err(failed)
+        self.network
+            .peers
+            .call(self.id, &self.url, Purpose::Control, kind, body)
+            .await
+            .map_err(failed)
     }
 
-    async fn request_vote(&self, kind: u8, request: &VoteRequest<Types>) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    async fn request_vote(
+        &self,
+        kind: u8,
+        request: &VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let body = messages::encode_vote(request, self.network.log_ends.of(self.id));
         messages::decode_voted(&self.call(kind, body).await?).map_err(garbled)
     }
@@ -94,7 +102,9 @@ impl RaftNetworkV2<Types> for Connection {
         }
         let body = messages::encode_append(&request, log_ends.of(self.id));
         let answer = if request.entries.is_empty() || mutant::is("appends-within-a-heartbeat") {
-            timeout(option.hard_ttl(), self.call(APPEND, body)).await.map_err(|_| failed(CallError::Lost))??
+            timeout(option.hard_ttl(), self.call(APPEND, body))
+                .await
+                .map_err(|_| failed(CallError::Lost))??
         } else {
             // A node that is gone is found out by its silence. Raft purges nothing that a call under way may need, so that has to end.
             tokio::select! {
@@ -106,16 +116,32 @@ impl RaftNetworkV2<Types> for Connection {
         let answer = messages::decode_appended(&answer).map_err(garbled)?;
         if matches!(answer, AppendEntriesResponse::Success) {
             log.followers().accepted(self.id, &request);
-            log_ends.raise(self.id, request.entries.last().map(|last| last.log_id).or(request.prev_log_id).min(request.leader_commit));
+            log_ends.raise(
+                self.id,
+                request
+                    .entries
+                    .last()
+                    .map(|last| last.log_id)
+                    .or(request.prev_log_id)
+                    .min(request.leader_commit),
+            );
         }
         Ok(answer)
     }
 
-    async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         self.request_vote(VOTE, &request).await
     }
 
-    async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         self.request_vote(PRE_VOTE, &request).await
     }
 
@@ -127,7 +153,8 @@ impl RaftNetworkV2<Types> for Connection {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let Network { peers, snapshots, log, .. } = &self.network;
-        let to = Recipient { peers, id: self.id, url: &self.url, failures: &mut self.failed_copies };
+        let to =
+            Recipient { peers, id: self.id, url: &self.url, failures: &mut self.failed_copies };
         tokio::select! {
             sent = snapshots.send(vote, snapshot.meta.last_log_id, log, to) => {
                 sent.map(SnapshotResponse::new).map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))

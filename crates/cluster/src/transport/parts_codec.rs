@@ -54,7 +54,10 @@ impl<'a> Body<'a> {
         Ok(Value::from_stored(self.all.slice_ref(self.rest.take_bytes()?), media_type))
     }
 
-    pub(crate) fn list<T>(&mut self, mut take: impl FnMut(&mut Self) -> Decoded<T>) -> Decoded<Vec<T>> {
+    pub(crate) fn list<T>(
+        &mut self,
+        mut take: impl FnMut(&mut Self) -> Decoded<T>,
+    ) -> Decoded<Vec<T>> {
         let count = self.number()?;
         (0..count).map(|_| take(self)).collect()
     }

@@ -63,19 +63,42 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new(id: u64, secrets: Secrets, connect: Connect, connect_timeout: Duration) -> Self {
+    pub(crate) fn new(
+        id: u64,
+        secrets: Secrets,
+        connect: Connect,
+        connect_timeout: Duration,
+    ) -> Self {
         let (dialled, known, last_warning) = Default::default();
-        Self { id, secrets, connect, connect_timeout, endpoint: Arc::default(), dialled, known, last_warning }
+        Self {
+            id,
+            secrets,
+            connect,
+            connect_timeout,
+            endpoint: Arc::default(),
+            dialled,
+            known,
+            last_warning,
+        }
     }
 
     /// Calls a node. Another node that has its URL now is not called.
-    pub(crate) async fn call(&self, id: u64, url: &str, purpose: Purpose, kind: u8, body: Bytes) -> Result<Bytes, CallError> {
+    pub(crate) async fn call(
+        &self,
+        id: u64,
+        url: &str,
+        purpose: Purpose,
+        kind: u8,
+        body: Bytes,
+    ) -> Result<Bytes, CallError> {
         self.route(id, url, purpose).await?.call(kind, body).await
     }
 
     /// The introduction of the node at a URL, whichever it is.
     pub(crate) async fn identify(&self, url: &str) -> Result<Introduction, String> {
-        introduce(self.dial(url, Purpose::Control).await).await.map_err(|error| format!("{url}: {error}"))
+        introduce(self.dial(url, Purpose::Control).await)
+            .await
+            .map_err(|error| format!("{url}: {error}"))
     }
 
     /// The introduction of a member.
@@ -93,18 +116,18 @@ impl Peers {
         let dial_error = self.dial_node(id, url, Purpose::Control).await.err();
         let mut address = url;
         if dial_error.is_some() && !mutant::is("ignores-new-addresses") {
-            let found = join_all(
-                other_urls
-                    .iter()
-                    .filter(|other| *other != url)
-                    .map(async |url| self.dial_node(id, url, Purpose::Control).await.ok().map(|_| url)),
-            );
+            let found =
+                join_all(other_urls.iter().filter(|other| *other != url).map(async |url| {
+                    self.dial_node(id, url, Purpose::Control).await.ok().map(|_| url)
+                }));
             address = found.await.into_iter().flatten().next().map_or(url, String::as_str);
         }
         let mut known = self.known.lock();
         let peer = known.entry(id).or_default();
         peer.address = Some(address.to_owned());
-        peer.dial_error = dial_error.map(|error| if let CallError::NotSent(cause) = error { cause } else { error.to_string() });
+        peer.dial_error = dial_error.map(|error| {
+            if let CallError::NotSent(cause) = error { cause } else { error.to_string() }
+        });
     }
 
     /// Why a member can't be dialled at its URL, if the last try failed.
@@ -115,12 +138,20 @@ impl Peers {
     /// Opens a link of each purpose to a member that can't dial this node.
     pub(crate) async fn offer_links(&self, id: u64, url: &str) {
         let url = self.address(id, url);
-        join_all([Purpose::Entries, Purpose::Snapshots, Purpose::Writes].map(|purpose| self.dial(&url, purpose))).await;
+        join_all(
+            [Purpose::Entries, Purpose::Snapshots, Purpose::Writes]
+                .map(|purpose| self.dial(&url, purpose)),
+        )
+        .await;
     }
 
     /// Serves a connection that another node dialled, until it ends.
     pub(crate) async fn accept(self: Arc<Self>, mut stream: BoxStream) {
-        let greeted = timeout(self.connect_timeout * 2, handshake::answer(&mut stream, self.id, &self.secrets)).await;
+        let greeted = timeout(
+            self.connect_timeout * 2,
+            handshake::answer(&mut stream, self.id, &self.secrets),
+        )
+        .await;
         match greeted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(id) => {
                 let link = Arc::new(Link::start(stream, id, None, Arc::clone(&self.endpoint)));
@@ -131,7 +162,9 @@ impl Peers {
             // The caller gave up, and logs why.
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {}
             // It tries again and again.
-            Err(error) if self.last_warning.lock().is_none_or(|last| last.elapsed() > WARN_EVERY) => {
+            Err(error)
+                if self.last_warning.lock().is_none_or(|last| last.elapsed() > WARN_EVERY) =>
+            {
                 *self.last_warning.lock() = Some(Instant::now());
                 tracing::warn!(%error, "a connection that another node began was refused");
             }
@@ -143,10 +176,17 @@ impl Peers {
     /// member cannot be dialled, its own connections are used, and its control connection stands in for a missing one.
     async fn route(&self, id: u64, url: &str, purpose: Purpose) -> Result<Arc<Link>, CallError> {
         let url = self.address(id, url);
-        let accepted = || self.accepted(id, purpose).or_else(|| self.accepted(id, Purpose::Control));
-        match self.open_link(&url, purpose).filter(|link| link.peer == id).or_else(|| self.dial_error(id).and_then(|_| accepted())) {
+        let accepted =
+            || self.accepted(id, purpose).or_else(|| self.accepted(id, Purpose::Control));
+        match self
+            .open_link(&url, purpose)
+            .filter(|link| link.peer == id)
+            .or_else(|| self.dial_error(id).and_then(|_| accepted()))
+        {
             Some(link) => Ok(link),
-            None => self.dial_node(id, &url, purpose).await.or_else(|error| accepted().ok_or(error)),
+            None => {
+                self.dial_node(id, &url, purpose).await.or_else(|error| accepted().ok_or(error))
+            }
         }
     }
 
@@ -157,20 +197,39 @@ impl Peers {
     fn accepted(&self, id: u64, purpose: Purpose) -> Option<Arc<Link>> {
         let known = self.known.lock();
         let mut links = known.get(&id)?.accepted.iter().rev();
-        links.find(|link| link.offered_for() == Some(purpose as u8) && !link.has_ended() && !mutant::is("ignores-new-addresses")).cloned()
+        links
+            .find(|link| {
+                link.offered_for() == Some(purpose as u8)
+                    && !link.has_ended()
+                    && !mutant::is("ignores-new-addresses")
+            })
+            .cloned()
     }
 
     fn address(&self, id: u64, url: &str) -> String {
-        self.known.lock().get(&id).and_then(|peer| peer.address.clone()).unwrap_or_else(|| url.to_owned())
+        self.known
+            .lock()
+            .get(&id)
+            .and_then(|peer| peer.address.clone())
+            .unwrap_or_else(|| url.to_owned())
     }
 
     fn slot(&self, url: &str, purpose: Purpose) -> Slot {
         Arc::clone(self.dialled.lock().entry((url.to_owned(), purpose)).or_default())
     }
 
-    async fn dial_node(&self, id: u64, url: &str, purpose: Purpose) -> Result<Arc<Link>, CallError> {
+    async fn dial_node(
+        &self,
+        id: u64,
+        url: &str,
+        purpose: Purpose,
+    ) -> Result<Arc<Link>, CallError> {
         let link = self.dial(url, purpose).await?;
-        if link.peer == id { Ok(link) } else { Err(CallError::NotSent(format!("another node, {:016x}, is at {url}", link.peer))) }
+        if link.peer == id {
+            Ok(link)
+        } else {
+            Err(CallError::NotSent(format!("another node, {:016x}, is at {url}", link.peer)))
+        }
     }
 
     async fn dial(&self, url: &str, purpose: Purpose) -> Result<Arc<Link>, CallError> {
@@ -185,12 +244,16 @@ impl Peers {
             let link = Link::start(stream, id, Some(purpose as u8), Arc::clone(&self.endpoint));
             Ok(Arc::clone(slot.insert(Arc::new(link))))
         };
-        let connected = timeout(self.connect_timeout, connect).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let connected = timeout(self.connect_timeout, connect)
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()));
         connected.map_err(|error: io::Error| CallError::NotSent(error.to_string()))
     }
 }
 
 async fn introduce(link: Result<Arc<Link>, CallError>) -> Result<Introduction, CallError> {
     let body = link?.call(WHO, Bytes::new()).await?;
-    Introduction::decode(&body).map_err(|error| CallError::Rejected(format!("its version is too old, or its response is invalid: {error}")))
+    Introduction::decode(&body).map_err(|error| {
+        CallError::Rejected(format!("its version is too old, or its response is invalid: {error}"))
+    })
 }

@@ -18,8 +18,13 @@ use kvstore_conformance::{
     data_dirs::{config, copy_dir},
 };
 use kvstore_embedded::{EmbeddedConfig, open_embedded};
-use kvstore_storage::{Checkpoint, Clock, ManualClock, MemberRole, MemoryPlan, OpenError, Store, StoreState, SystemClock};
-use kvstore_types::{Consistency, Item, Key, Mutation, Outcome, Projection, Timestamp, Ttl, WriteBatch};
+use kvstore_storage::{
+    Checkpoint, Clock, ManualClock, MemberRole, MemoryPlan, OpenError, Store, StoreState,
+    SystemClock,
+};
+use kvstore_types::{
+    Consistency, Item, Key, Mutation, Outcome, Projection, Timestamp, Ttl, WriteBatch,
+};
 use tempfile::TempDir;
 use tokio::sync::Mutex as AsyncMutex;
 
@@ -90,32 +95,48 @@ pub(crate) fn open_node(
 
 impl Cluster {
     /// Opens all nodes, and waits until they serve.
-    pub(crate) async fn open(root: &Path, clocks: [Arc<dyn Clock>; 3], reclaim_every: Option<Duration>) -> Result<Self, Stop> {
+    pub(crate) async fn open(
+        root: &Path,
+        clocks: [Arc<dyn Clock>; 3],
+        reclaim_every: Option<Duration>,
+    ) -> Result<Self, Stop> {
         let pipes = Pipes::default();
         let mut nodes = Vec::new();
         for (node, (url, clock)) in NODES.into_iter().zip(clocks).enumerate() {
-            let config = EmbeddedConfig { memory: MemoryPlan::from_mb(64), ..config(&data_dir(root, node), reclaim_every) };
+            let config = EmbeddedConfig {
+                memory: MemoryPlan::from_mb(64),
+                ..config(&data_dir(root, node), reclaim_every)
+            };
             let pipes = pipes.clone();
             let opened = tokio::time::timeout(Duration::from_secs(30), async {
                 loop {
                     let (config, clock, pipes) = (config.clone(), clock.clone(), pipes.clone());
-                    match tokio::task::spawn_blocking(move || open_node(&config, clock, &pipes, pipes.connect(), url)).await? {
+                    match tokio::task::spawn_blocking(move || {
+                        open_node(&config, clock, &pipes, pipes.connect(), url)
+                    })
+                    .await?
+                    {
                         Err(OpenError::InUse(_)) => kvstore_testkit::pause().await,
                         opened => return Ok::<_, Stop>(opened?),
                     }
                 }
             });
-            nodes.push(opened.await.map_err(|_| Stop::Failed("a node's directory is still in use after 30 seconds".into()))??);
+            nodes.push(opened.await.map_err(|_| {
+                Stop::Failed("a node's directory is still in use after 30 seconds".into())
+            })??);
         }
         let cluster = Self { nodes };
         let key = Key::new("none").expect("a key");
         for node in &cluster.nodes {
             let serves = async {
-                while node.read(&key, Projection::Header, Consistency::Linearizable).await.is_err() {
+                while node.read(&key, Projection::Header, Consistency::Linearizable).await.is_err()
+                {
                     kvstore_testkit::pause().await;
                 }
             };
-            tokio::time::timeout(Duration::from_secs(30), serves).await.map_err(|_| Stop::Failed("a node does not serve".into()))?;
+            tokio::time::timeout(Duration::from_secs(30), serves)
+                .await
+                .map_err(|_| Stop::Failed("a node does not serve".into()))?;
         }
         Ok(cluster)
     }
@@ -130,7 +151,10 @@ impl Cluster {
 
 pub(crate) fn put(key: &str, value: &str) -> Arc<WriteBatch> {
     let mutation = Mutation::Put { value: value.as_bytes().to_vec().into(), ttl: None };
-    Arc::new(WriteBatch::one(Item { key: Key::new(key).expect("a key"), mutation, condition: None }, None))
+    Arc::new(WriteBatch::one(
+        Item { key: Key::new(key).expect("a key"), mutation, condition: None },
+        None,
+    ))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,7 +167,10 @@ async fn what_one_node_takes_all_nodes_have() {
         let outcome = node.write(put(&key, "v")).await.expect("a write");
         assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
         for other in &cluster.nodes {
-            let entry = other.read(&Key::new(&key).expect("a key"), Projection::Full, Consistency::Linearizable).await.expect("a read");
+            let entry = other
+                .read(&Key::new(&key).expect("a key"), Projection::Full, Consistency::Linearizable)
+                .await
+                .expect("a read");
             assert_eq!(entry.and_then(|entry| entry.value).as_deref(), Some(&b"v"[..]));
         }
         assert_eq!(node.status().state, StoreState::Ready);
@@ -182,25 +209,43 @@ impl Clock for WrongClock {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_clock_is_wrong_by_days_lets_nothing_expire() {
     let dir = TempDir::new().expect("a directory");
-    let mut nodes = Cluster::open(dir.path(), [0, 48, -48].map(WrongClock::by_hours), None).await.expect("a cluster").nodes;
+    let mut nodes = Cluster::open(dir.path(), [0, 48, -48].map(WrongClock::by_hours), None)
+        .await
+        .expect("a cluster")
+        .nodes;
     let key = Key::new("lease").expect("a key");
-    let mutation = Mutation::Put { value: b"held".to_vec().into(), ttl: Some(Ttl::from_seconds(3_600).expect("a time to live")) };
-    let lease = Arc::new(WriteBatch::one(Item { key: key.clone(), mutation, condition: None }, None));
+    let mutation = Mutation::Put {
+        value: b"held".to_vec().into(),
+        ttl: Some(Ttl::from_seconds(3_600).expect("a time to live")),
+    };
+    let lease =
+        Arc::new(WriteBatch::one(Item { key: key.clone(), mutation, condition: None }, None));
     nodes.first().expect("a node").write(lease).await.expect("a write");
     let leads = |node: &Arc<dyn Store>| {
-        node.status().cluster.is_some_and(|cluster| cluster.nodes.first().is_some_and(|own| own.role == MemberRole::Leader))
+        node.status().cluster.is_some_and(|cluster| {
+            cluster.nodes.first().is_some_and(|own| own.role == MemberRole::Leader)
+        })
     };
     tokio::task::block_in_place(|| {
-        kvstore_testkit::wait_until("the nodes with wrong clocks say so", Duration::from_secs(30), || {
-            let tells = |node: &Arc<dyn Store>| node.status().problem.is_some_and(|problem| problem.contains("the clock of this machine"));
-            Ok(nodes.iter().map(tells).eq([false, true, true]))
-        })
+        kvstore_testkit::wait_until(
+            "the nodes with wrong clocks say so",
+            Duration::from_secs(30),
+            || {
+                let tells = |node: &Arc<dyn Store>| {
+                    node.status()
+                        .problem
+                        .is_some_and(|problem| problem.contains("the clock of this machine"))
+                };
+                Ok(nodes.iter().map(tells).eq([false, true, true]))
+            },
+        )
     })
     .expect("a word on it");
     let leader = nodes.iter().position(leads).expect("a leader");
     nodes.remove(leader).shutdown().await.expect("stopped");
     for node in &nodes {
-        let entry = node.read(&key, Projection::Full, Consistency::Linearizable).await.expect("a read");
+        let entry =
+            node.read(&key, Projection::Full, Consistency::Linearizable).await.expect("a read");
         assert!(entry.is_some(), "the entry lives for an hour, and is gone");
     }
     for node in nodes {
@@ -212,18 +257,30 @@ async fn a_leader_whose_clock_is_wrong_by_days_lets_nothing_expire() {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_restart_of_all_nodes_a_wrong_clock_does_not_decide() {
     let mut rig = Rig::three().await;
-    let (wrong, mutation) = (rig.leader().await, Mutation::Put { value: b"held".to_vec().into(), ttl: Ttl::from_seconds(86_400).ok() });
+    let (wrong, mutation) = (
+        rig.leader().await,
+        Mutation::Put { value: b"held".to_vec().into(), ttl: Ttl::from_seconds(86_400).ok() },
+    );
     let [behind, other] = [(wrong + 1) % 3, (wrong + 2) % 3];
     rig.stop(behind).await;
-    let lease = Arc::new(WriteBatch::one(Item { key: Key::new("lease").expect("a key"), mutation, condition: None }, None));
-    until("the lease is written", async || rig.node(wrong).write(Arc::clone(&lease)).await.is_ok()).await;
+    let lease = Arc::new(WriteBatch::one(
+        Item { key: Key::new("lease").expect("a key"), mutation, condition: None },
+        None,
+    ));
+    until("the lease is written", async || rig.node(wrong).write(Arc::clone(&lease)).await.is_ok())
+        .await;
     rig.stop(other).await;
     rig.stop(wrong).await;
     // Its log is the only one that can win.
     rig.start_with(wrong, |launch| launch.clock = WrongClock::by_hours(72)).await;
     rig.start(behind).await;
     assert_eq!(rig.read(behind, "lease").await.as_deref(), Some("held"));
-    assert!(rig.node(wrong).status().problem.is_some_and(|problem| problem.contains("the clock of this machine")));
+    assert!(
+        rig.node(wrong)
+            .status()
+            .problem
+            .is_some_and(|problem| problem.contains("the clock of this machine"))
+    );
 }
 
 /// A cluster for the conformance suite, which talks to its first node.
@@ -258,7 +315,11 @@ impl ClusterOf {
         if slot.is_none() {
             *slot = Some(Cluster::open(&self.root(), all(&self.clock), self.reclaim_every).await?);
         }
-        Ok(slot.as_ref().and_then(|cluster| cluster.nodes.get(number)).map(Arc::clone).expect("it was just opened"))
+        Ok(slot
+            .as_ref()
+            .and_then(|cluster| cluster.nodes.get(number))
+            .map(Arc::clone)
+            .expect("it was just opened"))
     }
 }
 
@@ -288,10 +349,12 @@ impl Fixture for ClusterOf {
     }
 
     async fn crash(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
-        let copy = self.dir.path().join(format!("crash-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
+        let copy =
+            self.dir.path().join(format!("crash-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
         copy_dir(&self.root(), &copy)?;
         // The directories are not copied at one moment, so a later one may know of more than an earlier one has.
-        (0..NODES.len()).for_each(|node| drop(fs::remove_file(data_dir(&copy, node).join("LOG_ENDS"))));
+        (0..NODES.len())
+            .for_each(|node| drop(fs::remove_file(data_dir(&copy, node).join("LOG_ENDS"))));
         let cluster = Cluster::open(&copy, all(&self.clock), self.reclaim_every).await?;
         let store = cluster.nodes.first().map(Arc::clone);
         self.others.lock().await.push(cluster);
@@ -299,11 +362,15 @@ impl Fixture for ClusterOf {
     }
 
     async fn copy(&self, checkpoint: Checkpoint) -> Result<Option<Arc<dyn Store>>, Stop> {
-        let copy = self.dir.path().join(format!("copy-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
+        let copy =
+            self.dir.path().join(format!("copy-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
         let database = copy.join("db-000001");
         fs::create_dir_all(&database)?;
         for file in checkpoint.files() {
-            io::copy(&mut checkpoint.open(file)?, &mut fs::File::create(database.join(&file.name))?)?;
+            io::copy(
+                &mut checkpoint.open(file)?,
+                &mut fs::File::create(database.join(&file.name))?,
+            )?;
         }
         fs::write(copy.join("CURRENT"), "db-000001\n")?;
         fs::write(copy.join("IDENTITY"), "kvstore format 2\nid 00\n")?;

@@ -43,10 +43,17 @@ async fn add_second(rig: &mut Rig, valve: &Valve) -> JoinSet<()> {
     };
     rig.start_with(0, first).await;
     // Without a way to the first node, it can't offer it a link around the valve.
-    rig.start_with(1, |launch| launch.membership.connect = Valve::new(Flow::Cut).on(&launch.membership.connect, |_| true)).await;
+    rig.start_with(1, |launch| {
+        launch.membership.connect = Valve::new(Flow::Cut).on(&launch.membership.connect, |_| true)
+    })
+    .await;
     let (leader, mut adding) = (Arc::clone(rig.node(0)), JoinSet::new());
     adding.spawn(async move {
-        while leader.change_members(MembershipChange::Add { url: url(1), replaces: None }).await.is_err() {
+        while leader
+            .change_members(MembershipChange::Add { url: url(1), replaces: None })
+            .await
+            .is_err()
+        {
             kvstore_testkit::pause().await;
         }
     });
@@ -59,10 +66,17 @@ fn received(rig: &Rig) -> Vec<String> {
 
 async fn expect_values_from_one_copy(rig: &Rig) {
     for number in 0..VALUES {
-        assert!(rig.read(1, &format!("cold/{number}")).await == Some(value(number)), "value {number} differs");
+        assert!(
+            rig.read(1, &format!("cold/{number}")).await == Some(value(number)),
+            "value {number} differs"
+        );
     }
     let current = fs::read_to_string(rig.data(1).join("CURRENT")).expect("readable");
-    assert_eq!(current.lines().next(), Some("db-000002"), "each copy that is installed has the next number");
+    assert_eq!(
+        current.lines().next(),
+        Some("db-000002"),
+        "each copy that is installed has the next number"
+    );
 }
 
 /// The log after the copy was purged meanwhile, so the next copy began, and under steady writes none was the last.
@@ -74,7 +88,10 @@ async fn the_log_is_held_while_a_copy_is_sent() {
     let cursor = rig.node(0).changes_end().expect("a cursor");
     write_log(&rig, 0, FILE_MIB + 24).await;
     // Nothing tells that the log is not purged: it has three rounds for that.
-    let purged = tokio::time::timeout(Duration::from_secs(3), until("never", async || is_gone(rig.node(0), cursor).await));
+    let purged = tokio::time::timeout(
+        Duration::from_secs(3),
+        until("never", async || is_gone(rig.node(0), cursor).await),
+    );
     assert!(purged.await.is_err(), "the entries after the copy are gone");
     valve.set(Flow::Open);
     expect_values_from_one_copy(&rig).await;
@@ -88,11 +105,21 @@ async fn broken_transfers_leave_no_files() {
     let _adding = add_second(&mut rig, &valve).await;
     let mut broken = Vec::new();
     for _ in 0..2 {
-        until("the next copy is under way", async || received(&rig).iter().any(|name| !broken.contains(name))).await;
-        assert!(received(&rig).iter().all(|name| !broken.contains(name)), "{:?} after {broken:?} broke off", received(&rig));
+        until("the next copy is under way", async || {
+            received(&rig).iter().any(|name| !broken.contains(name))
+        })
+        .await;
+        assert!(
+            received(&rig).iter().all(|name| !broken.contains(name)),
+            "{:?} after {broken:?} broke off",
+            received(&rig)
+        );
         broken.extend(received(&rig));
         valve.set(Flow::Cut);
-        until("the sender removes its copy", async || names(&rig.data(0).join("checkpoints"), "").is_empty()).await;
+        until("the sender removes its copy", async || {
+            names(&rig.data(0).join("checkpoints"), "").is_empty()
+        })
+        .await;
         valve.set(SLOW);
     }
     valve.set(Flow::Open);
@@ -109,7 +136,10 @@ async fn a_leader_with_a_rotten_table_gives_no_copy_and_says_that_it_is_damaged(
     damage_large_value(&rig);
     let _adding = add_second(&mut rig, &Valve::new(Flow::Open)).await;
     let has_a_copy = || names(&rig.data(1), "db-") != ["db-000001"];
-    until("the copy is verified or installed", async || has_a_copy() || rig.node(0).status().state == StoreState::Damaged).await;
+    until("the copy is verified or installed", async || {
+        has_a_copy() || rig.node(0).status().state == StoreState::Damaged
+    })
+    .await;
     assert!(!has_a_copy(), "the new node has installed it");
 }
 
@@ -122,16 +152,29 @@ async fn a_member_that_reads_damage_says_that_it_is_damaged() {
     rig.start_with(0, alone).await;
     let key = Key::new("cold").expect("a key");
     until("a read has met the damage", async || {
-        rig.node(0).read(&key, Projection::Full, Consistency::Linearizable).await.expect_err("it is damaged");
+        rig.node(0)
+            .read(&key, Projection::Full, Consistency::Linearizable)
+            .await
+            .expect_err("it is damaged");
         rig.node(0).status().state == StoreState::Damaged
     })
     .await;
 }
 
 fn damage_large_value(rig: &Rig) {
-    let files = fs::read_dir(rig.data(0).join("db-000001")).expect("a database").flatten().map(|file| file.path());
-    let blob = files.filter(|path| path.extension().is_some_and(|extension| extension == "blob")).min().expect("a file of large values");
-    fs::File::options().write(true).open(blob).and_then(|file| file.write_all_at(b"~", 500_000)).expect("writable");
+    let files = fs::read_dir(rig.data(0).join("db-000001"))
+        .expect("a database")
+        .flatten()
+        .map(|file| file.path());
+    let blob = files
+        .filter(|path| path.extension().is_some_and(|extension| extension == "blob"))
+        .min()
+        .expect("a file of large values");
+    fs::File::options()
+        .write(true)
+        .open(blob)
+        .and_then(|file| file.write_all_at(b"~", 500_000))
+        .expect("writable");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -22,7 +22,10 @@ async fn nodes_that_have_all_moved_find_each_other_by_their_list() {
     }
     for node in 0..3 {
         let moved = |node| format!("{}:81", url(node));
-        rig.start_with(node, |launch| (launch.url, launch.membership.nodes) = (moved(node), (0..3).map(moved).collect())).await;
+        rig.start_with(node, |launch| {
+            (launch.url, launch.membership.nodes) = (moved(node), (0..3).map(moved).collect())
+        })
+        .await;
     }
     for node in 0..3 {
         assert_eq!(rig.read(node, "first").await.as_deref(), Some("1"));
@@ -32,11 +35,16 @@ async fn nodes_that_have_all_moved_find_each_other_by_their_list() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_node_serves_at_each_step_of_a_rotation_of_the_secret() {
     let mut rig = Rig::three().await;
-    for (secret, also) in [("of all three", Some("the new one")), ("the new one", Some("of all three")), ("the new one", None)] {
+    for (secret, also) in [
+        ("of all three", Some("the new one")),
+        ("the new one", Some("of all three")),
+        ("the new one", None),
+    ] {
         for node in 0..3 {
             rig.stop(node).await;
             rig.start_with(node, |launch| {
-                (launch.membership.secret, launch.membership.secret_also) = (secret.into(), also.map(Into::into))
+                (launch.membership.secret, launch.membership.secret_also) =
+                    (secret.into(), also.map(Into::into))
             })
             .await;
             rig.write(node, "secret", secret).await;

@@ -50,12 +50,19 @@ fn changes_after(after: FeedCursor) -> FeedQuery {
 
 /// Whether a node answers that it does not have the changes after a cursor any more.
 pub(crate) async fn is_gone(node: &Arc<dyn Store>, cursor: FeedCursor) -> bool {
-    matches!(node.read_changes(changes_after(cursor), Duration::ZERO).await, Err(StoreError::Purged))
+    matches!(
+        node.read_changes(changes_after(cursor), Duration::ZERO).await,
+        Err(StoreError::Purged)
+    )
 }
 
 /// The names in a folder that begin so.
 pub(crate) fn names(folder: &Path, prefix: &str) -> Vec<String> {
-    let names = fs::read_dir(folder).into_iter().flatten().flatten().map(|file| file.file_name().to_string_lossy().into_owned());
+    let names = fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|file| file.file_name().to_string_lossy().into_owned());
     names.filter(|name| name.starts_with(prefix)).collect()
 }
 
@@ -71,24 +78,35 @@ async fn a_listener_whose_node_gets_a_copy_is_told_that_it_missed_changes() {
     for node in 0..3 {
         let through_valve = |launch: &mut Launch| {
             keep_nothing(launch);
-            launch.membership.connect = valve.on(&launch.membership.connect, move |to| node == 2 || to == url(2));
+            launch.membership.connect =
+                valve.on(&launch.membership.connect, move |to| node == 2 || to == url(2));
         };
         rig.start_with(node, through_valve).await;
     }
     rig.write(2, "first", "1").await;
     valve.set(Flow::Cut);
-    let (listener, cursor) = (Arc::clone(rig.node(2)), rig.node(2).changes_end().expect("a cursor"));
-    let waiting = tokio::spawn(async move { listener.read_changes(changes_after(cursor), Duration::from_secs(300)).await });
+    let (listener, cursor) =
+        (Arc::clone(rig.node(2)), rig.node(2).changes_end().expect("a cursor"));
+    let waiting = tokio::spawn(async move {
+        listener.read_changes(changes_after(cursor), Duration::from_secs(300)).await
+    });
     rig.write(0, "watched/missed", "1").await;
     write_log(&rig, 0, FILE_MIB + 16).await;
-    until("the others have given up that log", async || is_gone(rig.node(0), cursor).await && is_gone(rig.node(1), cursor).await).await;
+    until("the others have given up that log", async || {
+        is_gone(rig.node(0), cursor).await && is_gone(rig.node(1), cursor).await
+    })
+    .await;
     valve.set(Flow::Open);
     assert_eq!(rig.read(2, "watched/missed").await.as_deref(), Some("1"));
     let after_copy = rig.node(2).changes_end().expect("a cursor");
     rig.write(0, "watched/next", "1").await;
     let answer = waiting.await.expect("no panic").map(|page| page.value.events);
     assert!(matches!(answer, Err(StoreError::Purged)), "{answer:?}");
-    let next = rig.node(2).read_changes(changes_after(after_copy), Duration::from_secs(60)).await.expect("a new cursor serves");
+    let next = rig
+        .node(2)
+        .read_changes(changes_after(after_copy), Duration::from_secs(60))
+        .await
+        .expect("a new cursor serves");
     assert_eq!(next.value.events.len(), 1);
 }
 
@@ -107,10 +125,19 @@ async fn kept_changes_outlast_a_pause() {
         launch.config.changes_kept.bytes = 68 << 20;
     };
     rig.start_with(0, keep_less).await;
-    until("the oldest file is deleted, without a write", async || log_mib(&rig, 0) < 2 * FILE_MIB as u64).await;
+    until("the oldest file is deleted, without a write", async || {
+        log_mib(&rig, 0) < 2 * FILE_MIB as u64
+    })
+    .await;
     // Nothing tells that no more is given up: it has three rounds for that.
-    let given_up = tokio::time::timeout(Duration::from_secs(3), until("never", async || is_gone(rig.node(0), cursor).await));
-    assert!(given_up.await.is_err(), "the changes of the last 64 MiB are gone, and 68 are to be kept");
+    let given_up = tokio::time::timeout(
+        Duration::from_secs(3),
+        until("never", async || is_gone(rig.node(0), cursor).await),
+    );
+    assert!(
+        given_up.await.is_err(),
+        "the changes of the last 64 MiB are gone, and 68 are to be kept"
+    );
 }
 
 /// Restarts a node with the tables that it had before a part of its log was deleted, and gives the refusal.
@@ -127,13 +154,19 @@ async fn refusal_of_older_tables(rig: &mut Rig, change: impl Fn(&mut Launch)) ->
     rig.stop(0).await;
     rig.start_with(0, &change).await;
     rig.write(0, "later", "1").await;
-    let files = || names(&rig.data(0).join("raft"), "").into_iter().filter(|name| name.ends_with(".log")).count();
+    let files = || {
+        names(&rig.data(0).join("raft"), "")
+            .into_iter()
+            .filter(|name| name.ends_with(".log"))
+            .count()
+    };
     until("the log has gone on", async || is_gone(rig.node(0), cursor).await && files() == 1).await;
     rig.stop(0).await;
     once_free(|| identify(&rig.data(0))).await.expect("it has ended");
     fs::remove_dir_all(&tables).expect("removable");
     fs::rename(&older, &tables).expect("put back");
-    let refusal = rig.try_start(0, change).await.expect_err("a node with a hole in its data does not start");
+    let refusal =
+        rig.try_start(0, change).await.expect_err("a node with a hole in its data does not start");
     assert!(matches!(refusal, OpenError::Incomplete(_)), "{refusal:?}");
     refusal.to_string()
 }
@@ -142,7 +175,10 @@ async fn refusal_of_older_tables(rig: &mut Rig, change: impl Fn(&mut Launch)) ->
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_tables_are_older_than_its_log_does_not_start() {
     let refusal = refusal_of_older_tables(&mut Rig::three().await, keep_nothing).await;
-    assert!(refusal.contains("empty its data directory") && refusal.contains("Never put back"), "{refusal}");
+    assert!(
+        refusal.contains("empty its data directory") && refusal.contains("Never put back"),
+        "{refusal}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,12 +217,16 @@ async fn a_majority_below_its_floor_takes_deletes_alone() {
         rig.stop(*node).await;
         rig.start_with(*node, |launch| launch.config.free_space_floor_bytes = u64::MAX).await;
     }
-    let is_refused =
-        async || matches!(rig.node(leader).write(put("key", "1")).await, Err(error) if error.to_string().contains("2 of the cluster's 3"));
+    let is_refused = async || matches!(rig.node(leader).write(put("key", "1")).await, Err(error) if error.to_string().contains("2 of the cluster's 3"));
     until("puts are refused", is_refused).await;
-    let delete = Item { key: Key::new("first").expect("a key"), mutation: Mutation::Delete, condition: None };
+    let delete = Item {
+        key: Key::new("first").expect("a key"),
+        mutation: Mutation::Delete,
+        condition: None,
+    };
     let delete = Arc::new(WriteBatch::one(delete, None));
-    until("a delete is taken", async || rig.node(leader).write(Arc::clone(&delete)).await.is_ok()).await;
+    until("a delete is taken", async || rig.node(leader).write(Arc::clone(&delete)).await.is_ok())
+        .await;
     rig.stop(others[0]).await;
     rig.start(others[0]).await;
     rig.write(leader, "key", "2").await;

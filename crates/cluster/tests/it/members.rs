@@ -28,13 +28,20 @@ async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
             kvstore_testkit::pause().await;
         }
     };
-    assert!(tokio::time::timeout(Duration::from_secs(30), waits).await.is_ok(), "not in 30 seconds: {what}");
+    assert!(
+        tokio::time::timeout(Duration::from_secs(30), waits).await.is_ok(),
+        "not in 30 seconds: {what}"
+    );
 }
 
 /// The URLs of the nodes with a voice, as one of them lists them.
 fn voters(node: &Arc<dyn Store>) -> Vec<String> {
     let members = node.status().cluster.expect("a cluster").nodes;
-    let mut voters: Vec<_> = members.into_iter().filter(|member| member.role != MemberRole::Learner).map(|member| member.url).collect();
+    let mut voters: Vec<_> = members
+        .into_iter()
+        .filter(|member| member.role != MemberRole::Learner)
+        .map(|member| member.url)
+        .collect();
     voters.sort();
     voters
 }
@@ -58,21 +65,30 @@ fn slow_to(url: &'static str, connect: Connect, may_pass: watch::Receiver<bool>)
 /// The second change was made of what the first one had read, and threw out the node that the first one had taken in.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_taken_in_while_another_one_learns_stays() {
-    let (dir, clock, pipes) = (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)), Pipes::default());
+    let (dir, clock, pipes) =
+        (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)), Pipes::default());
     let (pass, may_pass) = watch::channel(false);
     let connect = || slow_to("http://n4", pipes.connect(), may_pass.clone());
     let open = |node: usize, url: &str| {
         let config = config(&data_dir(dir.path(), node), None);
         open_node(&config, clock.clone(), &pipes, connect(), url).expect("a node")
     };
-    let nodes: Vec<_> = NODES.into_iter().chain(["http://n4", "http://n5"]).enumerate().map(|(node, url)| open(node, url)).collect();
+    let nodes: Vec<_> = NODES
+        .into_iter()
+        .chain(["http://n4", "http://n5"])
+        .enumerate()
+        .map(|(node, url)| open(node, url))
+        .collect();
     eventually("the cluster is made", || voters(&nodes[0]).len() == 3).await;
     let add = |url: &str| {
         let (node, url) = (Arc::clone(&nodes[0]), url.to_owned());
         async move { node.change_members(MembershipChange::Add { url, replaces: None }).await }
     };
     let fourth = tokio::spawn(add("http://n4"));
-    eventually("the fourth node learns", || nodes[0].status().cluster.is_some_and(|cluster| cluster.nodes.len() == 4)).await;
+    eventually("the fourth node learns", || {
+        nodes[0].status().cluster.is_some_and(|cluster| cluster.nodes.len() == 4)
+    })
+    .await;
     let fifth = async {
         // It is refused until a majority has the entry that names the fourth.
         while add("http://n5").await.is_err() {
@@ -80,7 +96,10 @@ async fn a_node_that_is_taken_in_while_another_one_learns_stays() {
         }
     };
     tokio::time::timeout(Duration::from_secs(30), fifth).await.expect("the fifth node is taken in");
-    assert!(!voters(&nodes[0]).contains(&"http://n4".to_owned()), "it has a voice, and no data yet");
+    assert!(
+        !voters(&nodes[0]).contains(&"http://n4".to_owned()),
+        "it has a voice, and no data yet"
+    );
     pass.send_replace(true);
     fourth.await.expect("no panic").expect("the fourth node is taken in");
     eventually("all five have a voice", || voters(&nodes[0]).len() == 5).await;
@@ -93,7 +112,10 @@ fn is_refused_without_log(data: &Path, url: &str, clock: &Arc<ManualClock>) -> b
     copy_dir(data, &copy).expect("copied");
     fs::remove_dir_all(copy.join("raft")).expect("there was a log");
     let pipes = Pipes::default();
-    matches!(open_node(&config(&copy, None), clock.clone(), &pipes, pipes.connect(), url), Err(OpenError::Incomplete(_)))
+    matches!(
+        open_node(&config(&copy, None), clock.clone(), &pipes, pipes.connect(), url),
+        Err(OpenError::Incomplete(_))
+    )
 }
 
 /// It started as an empty one with its old id, and had forgotten its vote and its part of acknowledged writes.
@@ -102,23 +124,38 @@ async fn a_young_node_that_lost_its_log_alone_does_not_start() {
     let (dir, clock) = (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)));
     let cluster = Cluster::open(dir.path(), all(&clock), None).await.expect("a cluster");
     cluster.nodes[1].write(put("a", "1")).await.expect("a write");
-    eventually("a node without its log is refused", || is_refused_without_log(&data_dir(dir.path(), 1), NODES[1], &clock)).await;
+    eventually("a node without its log is refused", || {
+        is_refused_without_log(&data_dir(dir.path(), 1), NODES[1], &clock)
+    })
+    .await;
 }
 
 /// Another cluster would begin beside the one that has grown from it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_node_of_a_cluster_does_not_begin_it_twice() {
-    let (dir, clock, pipes) = (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)), Pipes::default());
+    let (dir, clock, pipes) =
+        (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)), Pipes::default());
     let first = config(&data_dir(dir.path(), 0), None);
     let alone = open_embedded(&first, clock.clone()).expect("a store");
     alone.write(put("a", "1")).await.expect("a write");
     alone.shutdown().await.expect("stopped");
     drop(alone);
     begin_cluster(&first, NODES[0]).expect("the beginning of a cluster");
-    let open =
-        |(node, url)| open_node(&config(&data_dir(dir.path(), node), None), clock.clone(), &pipes, pipes.connect(), url).expect("a node");
+    let open = |(node, url)| {
+        open_node(
+            &config(&data_dir(dir.path(), node), None),
+            clock.clone(),
+            &pipes,
+            pipes.connect(),
+            url,
+        )
+        .expect("a node")
+    };
     let nodes: Vec<_> = NODES.into_iter().enumerate().map(open).collect();
     eventually("the cluster has three nodes", || voters(&nodes[0]).len() == 3).await;
     nodes[0].write(put("a", "2")).await.expect("a write");
-    assert!(is_refused_without_log(&data_dir(dir.path(), 0), NODES[0], &clock), "it began a second cluster");
+    assert!(
+        is_refused_without_log(&data_dir(dir.path(), 0), NODES[0], &clock),
+        "it began a second cluster"
+    );
 }

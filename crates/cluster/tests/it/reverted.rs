@@ -27,8 +27,14 @@ async fn with_an_image(image: &Path) -> Rig {
     rig.write(1, "later", "2").await;
     until("the first node knows how far the second is", async || {
         let ends = fs::read_to_string(rig.data(0).join("LOG_ENDS")).unwrap_or_default();
-        let index =
-            |node| ends.lines().find(|line| line.starts_with(&format!("{:016x}", rig.id(node))))?.rsplit(' ').next()?.parse::<u64>().ok();
+        let index = |node| {
+            ends.lines()
+                .find(|line| line.starts_with(&format!("{:016x}", rig.id(node))))?
+                .rsplit(' ')
+                .next()?
+                .parse::<u64>()
+                .ok()
+        };
         let applied = rig.node(0).changes_end().expect("a cursor").record;
         [index(0), index(1)] == [Some(applied - 1); 2]
     })
@@ -43,8 +49,10 @@ async fn put_back(rig: &mut Rig, image: &Path) {
 }
 
 async fn stays_out(rig: &Rig) {
-    until("it says that its log went back", async || rig.node(1).status().problem.is_some_and(|problem| problem.contains("log went back")))
-        .await;
+    until("it says that its log went back", async || {
+        rig.node(1).status().problem.is_some_and(|problem| problem.contains("log went back"))
+    })
+    .await;
     assert_eq!(rig.node(1).status().state, StoreState::Unreachable);
     let key = Key::new("later").expect("a key");
     for consistency in [Consistency::Linearizable, Consistency::Stale] {
@@ -67,7 +75,8 @@ async fn a_member_from_an_older_image_stays_out() {
     stays_out(&rig).await;
     assert_eq!(rig.read(2, "later").await.as_deref(), Some("2"));
     until("no node is to spare", async || {
-        rig.cluster(0).nodes.iter().any(|member| member.is_excluded) && rig.cluster(0).nodes_to_spare() == 0
+        rig.cluster(0).nodes.iter().any(|member| member.is_excluded)
+            && rig.cluster(0).nodes_to_spare() == 0
     })
     .await;
     // So does the verdict, without the node that had the evidence.
@@ -122,7 +131,10 @@ async fn a_node_that_alone_has_committed_writes_raises_the_alarm_though_the_lead
     move_lead(&rig, [1, 2], 3).await;
     let cursor = rig.node(1).changes_end().expect("a cursor");
     write_log(&rig, 1, FILE_MIB + 16).await;
-    until("both have purged", async || is_gone(rig.node(1), cursor).await && is_gone(rig.node(2), cursor).await).await;
+    until("both have purged", async || {
+        is_gone(rig.node(1), cursor).await && is_gone(rig.node(2), cursor).await
+    })
+    .await;
     keeps_its_data(rig).await;
 }
 
@@ -162,7 +174,10 @@ async fn stop_in_one_term(rig: &mut Rig, nodes: &[usize]) {
 
 async fn keeps_its_data(mut rig: Rig) {
     rig.start(0).await;
-    until("it raises the alarm", async || rig.node(0).status().problem.is_some_and(|problem| problem.contains("has diverged"))).await;
+    until("it raises the alarm", async || {
+        rig.node(0).status().problem.is_some_and(|problem| problem.contains("has diverged"))
+    })
+    .await;
     for node in 0..3 {
         rig.stop(node).await;
     }

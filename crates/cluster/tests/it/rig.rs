@@ -46,7 +46,9 @@ pub(crate) async fn once_free<T>(open: impl Fn() -> Result<T, OpenError>) -> Res
     let begun = Instant::now();
     loop {
         match tokio::task::block_in_place(&open) {
-            Err(OpenError::InUse(_)) if begun.elapsed() < WAIT_MAX => kvstore_testkit::pause().await,
+            Err(OpenError::InUse(_)) if begun.elapsed() < WAIT_MAX => {
+                kvstore_testkit::pause().await
+            }
             opened => return opened,
         }
     }
@@ -58,7 +60,11 @@ pub(crate) fn url(node: usize) -> String {
 
 impl Rig {
     pub(crate) fn empty() -> Self {
-        Self { running: BTreeMap::new(), pipes: Pipes::default(), dir: TempDir::new().expect("a directory") }
+        Self {
+            running: BTreeMap::new(),
+            pipes: Pipes::default(),
+            dir: TempDir::new().expect("a directory"),
+        }
     }
 
     /// Three nodes that serve.
@@ -89,13 +95,31 @@ impl Rig {
         self.try_start(node, change).await.expect("a node");
     }
 
-    pub(crate) async fn try_start(&mut self, node: usize, change: impl FnOnce(&mut Launch)) -> Result<(), OpenError> {
+    pub(crate) async fn try_start(
+        &mut self,
+        node: usize,
+        change: impl FnOnce(&mut Launch),
+    ) -> Result<(), OpenError> {
         let (nodes, connect) = (NODES.map(str::to_owned).to_vec(), self.pipes.connect());
-        let membership =
-            Membership { nodes, secret: "of all three".into(), secret_also: None, objection: None, listener_problem: None, connect };
-        let mut launch = Launch { config: self.config(node), membership, clock: Arc::new(SystemClock::default()), url: url(node) };
+        let membership = Membership {
+            nodes,
+            secret: "of all three".into(),
+            secret_also: None,
+            objection: None,
+            listener_problem: None,
+            connect,
+        };
+        let mut launch = Launch {
+            config: self.config(node),
+            membership,
+            clock: Arc::new(SystemClock::default()),
+            url: url(node),
+        };
         change(&mut launch);
-        let (store, accept) = once_free(|| open_cluster(&launch.config, Arc::clone(&launch.clock), launch.membership.clone())).await?;
+        let (store, accept) = once_free(|| {
+            open_cluster(&launch.config, Arc::clone(&launch.clock), launch.membership.clone())
+        })
+        .await?;
         self.pipes.listen(&launch.url, accept);
         self.running.insert(node, store);
         Ok(())
@@ -130,7 +154,9 @@ impl Rig {
 
     /// The running node that leads, once there is one.
     pub(crate) async fn leader(&self) -> usize {
-        let leads = |node: &usize| self.cluster(*node).leader().is_some_and(|leader| leader.id == self.id(*node));
+        let leads = |node: &usize| {
+            self.cluster(*node).leader().is_some_and(|leader| leader.id == self.id(*node))
+        };
         let mut leader = None;
         until("a node leads", async || {
             leader = self.running.keys().copied().find(leads);
@@ -142,16 +168,25 @@ impl Rig {
 
     /// Writes at a node, and repeats until that succeeds.
     pub(crate) async fn write(&self, node: usize, key: &str, value: &str) {
-        until(&format!("node {node} takes a write of {key}"), async || self.node(node).write(put(key, value)).await.is_ok()).await;
+        until(&format!("node {node} takes a write of {key}"), async || {
+            self.node(node).write(put(key, value)).await.is_ok()
+        })
+        .await;
     }
 
     /// Reads at a node, and repeats until that succeeds.
     pub(crate) async fn read(&self, node: usize, key: &str) -> Option<String> {
         let (key, mut entry) = (Key::new(key).expect("a key"), None);
         until(&format!("node {node} serves a read"), async || {
-            self.node(node).read(&key, Projection::Full, Consistency::Linearizable).await.map(|read| entry = read).is_ok()
+            self.node(node)
+                .read(&key, Projection::Full, Consistency::Linearizable)
+                .await
+                .map(|read| entry = read)
+                .is_ok()
         })
         .await;
-        entry.and_then(|entry| entry.value).map(|value| String::from_utf8_lossy(&value).into_owned())
+        entry
+            .and_then(|entry| entry.value)
+            .map(|value| String::from_utf8_lossy(&value).into_owned())
     }
 }

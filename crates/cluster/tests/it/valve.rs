@@ -39,7 +39,11 @@ impl Valve {
     }
 
     /// Leads the connections to the URLs that meet a condition through this.
-    pub(crate) fn on(&self, connect: &Connect, is_for: impl Fn(&str) -> bool + Send + Sync + 'static) -> Connect {
+    pub(crate) fn on(
+        &self,
+        connect: &Connect,
+        is_for: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) -> Connect {
         let (valve, connect) = (self.clone(), Arc::clone(connect));
         Arc::new(move |url| {
             if !is_for(&url) {
@@ -58,13 +62,16 @@ impl Valve {
     }
 
     async fn carry(self, caller: BoxStream, called: BoxStream) {
-        let ((mut from_caller, mut to_caller), (mut from_called, mut to_called)) = (tokio::io::split(caller), tokio::io::split(called));
+        let ((mut from_caller, mut to_caller), (mut from_called, mut to_called)) =
+            (tokio::io::split(caller), tokio::io::split(called));
         let forth = async {
             let (mut piece, mut passed) = (vec![0; PIECE_BYTES], 0);
             while let read @ 1.. = from_caller.read(&mut piece).await? {
                 passed += read;
                 match self.flow() {
-                    Flow::SlowAfter(bytes) if passed > bytes => tokio::time::sleep(Duration::from_millis(200)).await,
+                    Flow::SlowAfter(bytes) if passed > bytes => {
+                        tokio::time::sleep(Duration::from_millis(200)).await
+                    }
                     Flow::FlipAt(bytes) if passed > bytes && read == PIECE_BYTES => {
                         piece.iter_mut().skip(read / 2).take(1).for_each(|byte| *byte ^= 1);
                         self.set(Flow::Open);

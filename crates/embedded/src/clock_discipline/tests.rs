@@ -17,7 +17,11 @@ pub(crate) struct Machine {
 impl Machine {
     /// A process that starts at a time of the machine's clock.
     pub(crate) fn at(wall: Timestamp) -> Arc<Self> {
-        Arc::new(Self { counted: AtomicI64::new(0), offset: AtomicI64::new(wall.as_micros()), wall: AtomicI64::new(wall.as_micros()) })
+        Arc::new(Self {
+            counted: AtomicI64::new(0),
+            offset: AtomicI64::new(wall.as_micros()),
+            wall: AtomicI64::new(wall.as_micros()),
+        })
     }
 
     /// Lets time pass.
@@ -34,7 +38,9 @@ impl Machine {
 
 impl Clock for Machine {
     fn now(&self) -> Timestamp {
-        Timestamp::from_micros(self.counted.load(Ordering::SeqCst) + self.offset.load(Ordering::SeqCst))
+        Timestamp::from_micros(
+            self.counted.load(Ordering::SeqCst) + self.offset.load(Ordering::SeqCst),
+        )
     }
 
     fn wall(&self) -> Timestamp {
@@ -70,7 +76,10 @@ fn a_machine_that_slept_has_the_right_clock() {
 #[test]
 fn the_system_clock_counts_sleep_and_follows_corrections() {
     let clock = kvstore_storage::SystemClock::default();
-    assert!(micros_between(clock.now(), clock.wall()).abs() < DOUBT, "it starts at the time of the machine");
+    assert!(
+        micros_between(clock.now(), clock.wall()).abs() < DOUBT,
+        "it starts at the time of the machine"
+    );
     clock.correct(HOUR * MICROS);
     assert!(micros_between(clock.wall(), clock.now()) > DOUBT, "an hour ahead");
 }
@@ -84,7 +93,11 @@ fn small_corrections_are_followed_and_a_jump_ahead_is_not() {
     assert_eq!(machine.now(), machine.wall(), "14 minutes");
     machine.set(HOUR);
     discipline.look();
-    assert_eq!(since_start(&machine), 14 * 60, "an hour: whoever has just taken a lease counts on it");
+    assert_eq!(
+        since_start(&machine),
+        14 * 60,
+        "an hour: whoever has just taken a lease counts on it"
+    );
     assert!(discipline.jump_is_told);
 }
 
@@ -92,7 +105,8 @@ fn small_corrections_are_followed_and_a_jump_ahead_is_not() {
 #[test]
 fn store_time_goes_on_while_it_is_ahead_of_the_clock() {
     for is_ahead_at_start in [true, false] {
-        let machine = Machine::at(if is_ahead_at_start { START } else { moved(START, HOUR * MICROS) });
+        let machine =
+            Machine::at(if is_ahead_at_start { START } else { moved(START, HOUR * MICROS) });
         let (mut discipline, begins) = start(&machine, moved(START, HOUR * MICROS));
         assert_eq!(begins, moved(START, HOUR * MICROS), "store time begins at the last write");
         if !is_ahead_at_start {
@@ -102,7 +116,10 @@ fn store_time_goes_on_while_it_is_ahead_of_the_clock() {
             let before = machine.now();
             machine.pass(1);
             discipline.look();
-            assert!(micros_between(before, machine.now()) >= MICROS / 2, "second {second} counts half at least");
+            assert!(
+                micros_between(before, machine.now()) >= MICROS / 2,
+                "second {second} counts half at least"
+            );
         }
         assert_eq!(machine.now(), machine.wall(), "both agree in the end");
     }
@@ -123,7 +140,10 @@ fn a_clock_far_past_the_last_write_is_on_trial_for_an_hour() {
     assert_eq!(discipline.saved().certain, Some(START));
     machine.pass(60);
     assert_eq!(discipline.look(), Verdict::Kept);
-    assert!(discipline.may_remove(&due(7, 59)) && !discipline.may_remove(&due(7, 61)), "a minute was counted");
+    assert!(
+        discipline.may_remove(&due(7, 59)) && !discipline.may_remove(&due(7, 61)),
+        "a minute was counted"
+    );
     machine.pass(HOUR);
     assert_eq!(discipline.look(), Verdict::Trusted);
     assert!(discipline.may_remove(&due(7, HOUR * 23)));
@@ -139,7 +159,10 @@ fn a_clock_that_is_set_right_during_its_trial_takes_store_time_back() {
     let right = moved(START, 30 * MICROS);
     assert_eq!(discipline.look(), Verdict::TurnBack(right));
     discipline.turn_back(right, moved(START, 2 * HOUR * MICROS));
-    assert_eq!(discipline.saved(), ClockRecord { certain: None, latest: moved(START, 2 * HOUR * MICROS) });
+    assert_eq!(
+        discipline.saved(),
+        ClockRecord { certain: None, latest: moved(START, 2 * HOUR * MICROS) }
+    );
 }
 
 #[test]
@@ -148,7 +171,8 @@ fn a_clock_that_was_wrong_at_the_last_start_takes_store_time_back() {
     let (discipline, _) = start(&wrong, START);
     let right = Machine::at(moved(START, 60 * MICROS));
     let written = moved(START, 24 * HOUR * MICROS);
-    let (discipline, begins) = ClockDiscipline::start(right.clone(), last(written), discipline.saved());
+    let (discipline, begins) =
+        ClockDiscipline::start(right.clone(), last(written), discipline.saved());
     assert_eq!((begins, right.now()), (right.wall(), right.wall()));
     assert_eq!(discipline.saved(), ClockRecord { certain: None, latest: written });
     // Without a trial nobody can tell which of two clocks was wrong, and time never goes back.
@@ -158,7 +182,9 @@ fn a_clock_that_was_wrong_at_the_last_start_takes_store_time_back() {
 
 #[test]
 fn what_is_kept_comes_back() {
-    for saved in [ClockRecord::default(), ClockRecord { certain: Some(START), latest: moved(START, 5) }] {
+    for saved in
+        [ClockRecord::default(), ClockRecord { certain: Some(START), latest: moved(START, 5) }]
+    {
         assert_eq!(ClockRecord::decode(&saved.encode()), Ok(saved));
     }
     assert_eq!(ClockRecord::decode(&[0; 9]), Err(DecodeError::OutOfRange));

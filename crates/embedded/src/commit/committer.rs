@@ -71,7 +71,10 @@ struct PendingRestore {
 }
 
 impl Committer {
-    pub(crate) fn start<E: Engine>(engine: Arc<E>, time: Arc<StoreTime>) -> Result<Self, std::io::Error> {
+    pub(crate) fn start<E: Engine>(
+        engine: Arc<E>,
+        time: Arc<StoreTime>,
+    ) -> Result<Self, std::io::Error> {
         let (queue, progress, written) = <(Arc<_>, Arc<_>, Arc<_>)>::default();
         let (fail, failure) = watch::channel(None);
         let metrics = CommitterMetrics::default();
@@ -84,8 +87,17 @@ impl Committer {
             metrics: metrics.clone(),
             written: Arc::clone(&written),
         };
-        let thread = std::thread::Builder::new().name("committer".into()).spawn(move || worker.run())?;
-        Ok(Self { queue, progress, stopping: AtomicBool::new(false), written, failure, thread: Mutex::new(Some(thread)), metrics })
+        let thread =
+            std::thread::Builder::new().name("committer".into()).spawn(move || worker.run())?;
+        Ok(Self {
+            queue,
+            progress,
+            stopping: AtomicBool::new(false),
+            written,
+            failure,
+            thread: Mutex::new(Some(thread)),
+            metrics,
+        })
     }
 
     /// Queues a batch and waits for its outcome.
@@ -96,7 +108,10 @@ impl Committer {
     }
 
     /// Queues entries to restore and waits for what becomes of them.
-    pub(crate) async fn submit_restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
+    pub(crate) async fn submit_restore(
+        &self,
+        batch: Arc<RestoreBatch>,
+    ) -> Result<RestoreOutcome, StoreError> {
         let (reply, answer) = oneshot::channel();
         self.wait(Job::Restore(PendingRestore { batch, reply }), answer).await?
     }
@@ -125,7 +140,11 @@ impl Committer {
     }
 
     fn check_open(&self) -> Result<(), StoreError> {
-        if self.stopping.load(Ordering::Acquire) || self.failure.borrow().is_some() { Err(self.refusal()) } else { Ok(()) }
+        if self.stopping.load(Ordering::Acquire) || self.failure.borrow().is_some() {
+            Err(self.refusal())
+        } else {
+            Ok(())
+        }
     }
 
     fn refusal(&self) -> StoreError {
@@ -218,7 +237,9 @@ impl<E: Engine> Worker<E> {
     fn run(self) {
         // A panic inside the engine leaves the outcome of a group open: the store must not go on.
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.serve()));
-        let Err(reason) = ended.unwrap_or_else(|_| Err("the committer panicked".into())) else { return };
+        let Err(reason) = ended.unwrap_or_else(|_| Err("the committer panicked".into())) else {
+            return;
+        };
         self.fail.send_replace(Some(reason.clone()));
         self.queue.close();
         while let Some(job) = self.queue.next() {
@@ -244,7 +265,9 @@ impl<E: Engine> Worker<E> {
         let mut group = Vec::with_capacity(64);
         group.push(first);
         while group.len() < GROUP_BATCHES_MAX {
-            let next = self.queue.next_if(|job| matches!(job, Job::Write(next) if bytes + next.weight <= GROUP_BYTES_MAX));
+            let next = self.queue.next_if(
+                |job| matches!(job, Job::Write(next) if bytes + next.weight <= GROUP_BYTES_MAX),
+            );
             let Some(Job::Write(next)) = next else { break };
             bytes += next.weight;
             group.push(next);
@@ -254,8 +277,12 @@ impl<E: Engine> Worker<E> {
 
     fn commit(&self, group: Vec<PendingWrite>) -> Result<(), String> {
         self.metrics.group(group.len());
-        self.written.fetch_add(group.iter().map(|pending| pending.proposal.batch.items().len()).sum(), Ordering::Relaxed);
-        let (proposals, replies) = group.into_iter().map(|pending| (pending.proposal, pending.reply)).unzip();
+        self.written.fetch_add(
+            group.iter().map(|pending| pending.proposal.batch.items().len()).sum(),
+            Ordering::Relaxed,
+        );
+        let (proposals, replies) =
+            group.into_iter().map(|pending| (pending.proposal, pending.reply)).unzip();
         let waiters = Waiters { proposals, replies };
         let applied = self.engine.apply(&waiters.proposals, self.time.begin_group());
         // After a write that failed, store time stands: the group may be found applied at the next start.
@@ -264,7 +291,8 @@ impl<E: Engine> Worker<E> {
         }
         match applied {
             Ok(outcomes) => {
-                waiters.answer(outcomes.into_iter().map(|outcome| outcome.map_err(StoreError::from)));
+                waiters
+                    .answer(outcomes.into_iter().map(|outcome| outcome.map_err(StoreError::from)));
                 Ok(())
             }
             Err(error) => {
@@ -287,7 +315,11 @@ impl<E: Engine> Worker<E> {
 /// A write or sync that failed leaves something behind that is not known, and another node may have the right to write: after that this
 /// committer must not go on.
 fn go_on_after(error: &EngineError) -> Result<(), String> {
-    if matches!(error, EngineError::Write(_) | EngineError::Deposed) { Err(error.to_string()) } else { Ok(()) }
+    if matches!(error, EngineError::Write(_) | EngineError::Deposed) {
+        Err(error.to_string())
+    } else {
+        Ok(())
+    }
 }
 
 impl Job {

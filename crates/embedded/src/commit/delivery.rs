@@ -55,7 +55,8 @@ impl Waiters {
     /// Brings each its own outcome.
     pub(super) fn answer(self, outcomes: impl Iterator<Item = Written>) {
         let all = self.replies.into_iter().zip(outcomes).zip(self.proposals);
-        Deliveries(all.map(|((waiter, outcome), proposal)| (waiter, outcome, proposal)).collect()).deliver();
+        Deliveries(all.map(|((waiter, outcome), proposal)| (waiter, outcome, proposal)).collect())
+            .deliver();
     }
 
     pub(super) fn refuse(self, error: &StoreError) {

@@ -2,12 +2,17 @@
 
 use foldhash::HashMap;
 use kvstore_storage::{EngineError, Position};
-use kvstore_types::{Change, Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Timestamp, Value, evaluate, next_stamp};
+use kvstore_types::{
+    Change, Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Timestamp, Value,
+    evaluate, next_stamp,
+};
 
 use super::recent_changes::RecentChanges;
 use crate::{
     engine::{PrefetchedHeaders, Proposal},
-    log::commit_record::{After, CommitRecord, KeyChange, RequestChange, Stored, is_out_of_line, request_bytes},
+    log::commit_record::{
+        After, CommitRecord, KeyChange, RequestChange, Stored, is_out_of_line, request_bytes,
+    },
     state::State,
 };
 
@@ -21,12 +26,17 @@ pub(crate) struct GroupEvaluation {
     pub(crate) decided_at: Timestamp,
 }
 
-pub(crate) fn evaluate_group<S: State>(state: &S, proposals: &[Proposal], proposed: Timestamp) -> GroupEvaluation {
+pub(crate) fn evaluate_group<S: State>(
+    state: &S,
+    proposals: &[Proposal],
+    proposed: Timestamp,
+) -> GroupEvaluation {
     let mut group = Group::new(state);
     let items = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
     group.places.reserve(items);
     group.record.keys.reserve(items);
-    let outcomes: Outcomes = proposals.iter().map(|proposal| group.add(proposal, proposed)).collect();
+    let outcomes: Outcomes =
+        proposals.iter().map(|proposal| group.add(proposal, proposed)).collect();
     GroupEvaluation { outcomes, record: group.record, decided_at: group.decided_at }
 }
 
@@ -44,7 +54,13 @@ impl<'a, S: State> Group<'a, S> {
     fn new(state: &'a S) -> Self {
         let (position, request_bytes) = (state.position(), state.request_bytes());
         let record = CommitRecord { position, request_bytes, ..CommitRecord::default() };
-        Self { state, decided_at: position.stamp, record, places: HashMap::default(), requests: HashMap::default() }
+        Self {
+            state,
+            decided_at: position.stamp,
+            record,
+            places: HashMap::default(),
+            requests: HashMap::default(),
+        }
     }
 
     /// Evaluates a batch and adds what it changes. An error is this batch's alone: nothing of it was added.
@@ -59,10 +75,17 @@ impl<'a, S: State> Group<'a, S> {
             None => None,
         };
         let last = self.record.position;
-        let position = Position { revision: last.revision.next(), stamp: next_stamp(last.stamp, proposed) };
+        let position =
+            Position { revision: last.revision.next(), stamp: next_stamp(last.stamp, proposed) };
         self.decided_at = position.stamp;
-        let Evaluation { outcome, changes, record } =
-            evaluate(&proposal.batch, &current, |key| self.value(proposal, key), before.as_ref(), position.revision, position.stamp)?;
+        let Evaluation { outcome, changes, record } = evaluate(
+            &proposal.batch,
+            &current,
+            |key| self.value(proposal, key),
+            before.as_ref(),
+            position.revision,
+            position.stamp,
+        )?;
         if changes.is_empty() && record.is_none() {
             return Ok(outcome);
         }
@@ -73,14 +96,23 @@ impl<'a, S: State> Group<'a, S> {
                 is_out_of_line: is_out_of_line(header.value_len),
             });
             self.places.insert(&item.key, self.record.keys.len());
-            let after = after.map_or(After::Deleted(position.revision), |(header, value)| After::Put(header, value));
+            let after = after.map_or(After::Deleted(position.revision), |(header, value)| {
+                After::Put(header, value)
+            });
             self.record.keys.push(KeyChange { key: item.key.clone(), before, after });
         }
         if let (Some(key), Some(record)) = (key, record) {
-            let bytes = |record: &IdempotencyRecord| u64::from(request_bytes(key.as_str(), record.encode().len()));
-            self.record.request_bytes = (self.record.request_bytes + bytes(&record)).saturating_sub(before.as_ref().map_or(0, bytes));
+            let bytes = |record: &IdempotencyRecord| {
+                u64::from(request_bytes(key.as_str(), record.encode().len()))
+            };
+            self.record.request_bytes = (self.record.request_bytes + bytes(&record))
+                .saturating_sub(before.as_ref().map_or(0, bytes));
             let ended = before.map(|before| before.stamp);
-            self.record.requests.push(RequestChange::Kept { key: key.clone(), record: record.clone(), ended });
+            self.record.requests.push(RequestChange::Kept {
+                key: key.clone(),
+                record: record.clone(),
+                ended,
+            });
             self.requests.insert(key, record);
         }
         self.record.position = position;
@@ -94,9 +126,15 @@ impl<'a, S: State> Group<'a, S> {
         items
             .map(|(index, item)| {
                 if let Some(after) = self.changed(&item.key) {
-                    return Ok(if let After::Put(header, _) = after { Some(*header) } else { None });
+                    return Ok(if let After::Put(header, _) = after {
+                        Some(*header)
+                    } else {
+                        None
+                    });
                 }
-                let prefetched = self.prefetched(proposal, &item.key, &recent).and_then(|prefetched| prefetched.headers.get(index));
+                let prefetched = self
+                    .prefetched(proposal, &item.key, &recent)
+                    .and_then(|prefetched| prefetched.headers.get(index));
                 // What changed since then is still in memory, mostly.
                 prefetched.map_or_else(|| self.state.header(&item.key), |header| Ok(*header))
             })
@@ -108,19 +146,31 @@ impl<'a, S: State> Group<'a, S> {
         if let Some(After::Put(_, value)) = self.changed(key) {
             return Ok(value.clone());
         }
-        let prefetched = self.prefetched(proposal, key, &self.state.recent_changes()).and_then(|prefetched| prefetched.values.get(key));
+        let prefetched = self
+            .prefetched(proposal, key, &self.state.recent_changes())
+            .and_then(|prefetched| prefetched.values.get(key));
         prefetched.map_or_else(|| self.state.value(key), |value| Ok(value.clone()))
     }
 
     /// What the group has made of a key, if it changed it.
     fn changed(&self, key: &Key) -> Option<&After> {
-        self.places.get(key).and_then(|place| self.record.keys.get(*place)).map(|change| &change.after)
+        self.places
+            .get(key)
+            .and_then(|place| self.record.keys.get(*place))
+            .map(|change| &change.after)
     }
 
     /// What was read before the batch queued, if it still holds for this key.
-    fn prefetched<'b>(&self, proposal: &'b Proposal, key: &Key, recent: &RecentChanges) -> Option<&'b PrefetchedHeaders> {
+    fn prefetched<'b>(
+        &self,
+        proposal: &'b Proposal,
+        key: &Key,
+        recent: &RecentChanges,
+    ) -> Option<&'b PrefetchedHeaders> {
         // What was read from contents that have been replaced since says nothing.
-        let is_known = |read: &&PrefetchedHeaders| read.generation == self.state.generation() && recent.unchanged_since(key, read.as_of);
+        let is_known = |read: &&PrefetchedHeaders| {
+            read.generation == self.state.generation() && recent.unchanged_since(key, read.as_of)
+        };
         proposal.headers.as_ref().filter(is_known)
     }
 }

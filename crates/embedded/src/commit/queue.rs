@@ -22,7 +22,10 @@ struct JobQueue<J> {
 
 impl<J> Default for Queue<J> {
     fn default() -> Self {
-        Self { state: Mutex::new(JobQueue { jobs: Fifo::default(), is_closed: false }), filled: Condvar::new() }
+        Self {
+            state: Mutex::new(JobQueue { jobs: Fifo::default(), is_closed: false }),
+            filled: Condvar::new(),
+        }
     }
 }
 
@@ -109,11 +112,17 @@ mod tests {
     fn whoever_gives_up_frees_what_was_queued_and_its_place() {
         let queue = Queue::default();
         let body = Arc::new(());
-        let mut places: Vec<_> = (0..QUEUE_BATCHES_MAX).map(|_| queue.push(Arc::clone(&body)).expect("a place")).collect();
+        let mut places: Vec<_> = (0..QUEUE_BATCHES_MAX)
+            .map(|_| queue.push(Arc::clone(&body)).expect("a place"))
+            .collect();
         assert_eq!(queue.push(Arc::clone(&body)).err(), Some(Refused::Full));
         assert!(places[7].withdraw(), "it was still waiting");
         places.truncate(QUEUE_BATCHES_MAX / 2);
-        assert_eq!(Arc::strong_count(&body), QUEUE_BATCHES_MAX / 2, "all others are freed, and the test's own is left");
+        assert_eq!(
+            Arc::strong_count(&body),
+            QUEUE_BATCHES_MAX / 2,
+            "all others are freed, and the test's own is left"
+        );
         places.push(queue.push(Arc::clone(&body)).expect("there is room again"));
         assert!(queue.next().is_some());
         assert!(!places[0].withdraw(), "its turn had come");

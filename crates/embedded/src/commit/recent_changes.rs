@@ -36,7 +36,10 @@ impl RecentChanges {
         }
     }
 
-    #[expect(clippy::cast_possible_truncation, reason = "the low bits are what a slot is chosen by")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the low bits are what a slot is chosen by"
+    )]
     fn slot(&self, key: &Key) -> usize {
         self.hasher.hash_one(key) as usize % RECENT_CHANGE_SLOTS
     }
@@ -68,7 +71,9 @@ mod tests {
         for n in 0..changed {
             recent.note(&key(n), Revision(1 + n as u64));
         }
-        let mistaken = (changed..changed + 10_000).filter(|n| !recent.unchanged_since(&key(*n), Revision(0))).count();
+        let mistaken = (changed..changed + 10_000)
+            .filter(|n| !recent.unchanged_since(&key(*n), Revision(0)))
+            .count();
         assert!(mistaken < 2_000, "{mistaken} of 10,000 keys");
     }
 }

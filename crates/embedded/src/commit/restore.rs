@@ -13,10 +13,15 @@ pub(crate) fn restore<S: State>(
     batch: &RestoreBatch,
     proposed: Timestamp,
 ) -> Result<(RestoreOutcome, CommitRecord), EngineError> {
-    let current: Vec<_> = batch.items().iter().map(|item| state.header(&item.key)).collect::<Result<_, _>>()?;
+    let current: Vec<_> =
+        batch.items().iter().map(|item| state.header(&item.key)).collect::<Result<_, _>>()?;
     let before = state.position();
     let done = evaluate_restore(batch, &current, before.revision, before.stamp, proposed);
-    let put = |item: &&RestoreItem| KeyChange { key: item.key.clone(), before: None, after: After::Put(item.header, item.value.clone()) };
+    let put = |item: &&RestoreItem| KeyChange {
+        key: item.key.clone(),
+        before: None,
+        after: After::Put(item.header, item.value.clone()),
+    };
     let record = CommitRecord {
         position: Position { revision: done.revision, stamp: done.stamp },
         request_bytes: state.request_bytes(),

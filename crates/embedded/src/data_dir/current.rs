@@ -37,21 +37,25 @@ impl CurrentFile {
     fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines().map(str::trim_end);
         let database = lines.next().filter(|name| number(name).is_some())?.to_owned();
-        let removable = lines.map(|line| Some(line.strip_prefix(REMOVABLE).filter(|name| number(name).is_some())?.to_owned()));
+        let removable = lines.map(|line| {
+            Some(line.strip_prefix(REMOVABLE).filter(|name| number(name).is_some())?.to_owned())
+        });
         Some(Self { database, removable: removable.collect::<Option<_>>()? })
     }
 
     /// Puts it in the place of what the file said before.
     pub(super) fn write(&self, root: &Path) -> io::Result<()> {
         let removable = self.removable.iter().map(|name| format!("{REMOVABLE}{name}\n"));
-        let text: String = std::iter::once(format!("{}\n", self.database)).chain(removable).collect();
+        let text: String =
+            std::iter::once(format!("{}\n", self.database)).chain(removable).collect();
         write_atomically(&root.join(FILE), &text)
     }
 }
 
 /// Reads the file. `None` where no database was ever served.
 pub(super) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
-    let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
+    let unusable =
+        |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
     let text = match fs::read(root.join(FILE)) {
         Ok(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -77,16 +81,26 @@ fn refusal(path: &Path, state: &str, databases: &[String]) -> String {
     let path = path.display();
     let advice = match databases {
         [] => "There is no database beside it: restore a backup".to_owned(),
-        [only] => format!("If all else in the directory is whole, name the database that is there, and start again: echo {only} >'{path}'"),
-        several => format!("Write the name of the one to serve into it, and start again; there are {}", several.join(", ")),
+        [only] => format!(
+            "If all else in the directory is whole, name the database that is there, and start again: echo {only} >'{path}'"
+        ),
+        several => format!(
+            "Write the name of the one to serve into it, and start again; there are {}",
+            several.join(", ")
+        ),
     };
-    format!("{path} {state}, so it can't be told which database to serve. Nothing was changed. {advice}")
+    format!(
+        "{path} {state}, so it can't be told which database to serve. Nothing was changed. {advice}"
+    )
 }
 
 /// The names of all databases in a data directory, in their order.
 pub(super) fn databases(root: &Path) -> io::Result<Vec<String>> {
-    let names = fs::read_dir(root)?.map(|file| Ok(file?.file_name().into_string().ok())).collect::<io::Result<Vec<_>>>()?;
-    let mut names: Vec<String> = names.into_iter().flatten().filter(|name| number(name).is_some()).collect();
+    let names = fs::read_dir(root)?
+        .map(|file| Ok(file?.file_name().into_string().ok()))
+        .collect::<io::Result<Vec<_>>>()?;
+    let mut names: Vec<String> =
+        names.into_iter().flatten().filter(|name| number(name).is_some()).collect();
     names.sort_by_key(|name| number(name));
     Ok(names)
 }
@@ -110,15 +124,34 @@ mod tests {
     #[test]
     fn what_was_written_is_read_and_nothing_else_is_taken_for_a_name() {
         let root = tempfile::TempDir::new().expect("a directory");
-        let current = CurrentFile { database: "db-000012".into(), removable: vec!["db-000011".into(), "db-000013".into()] };
+        let current = CurrentFile {
+            database: "db-000012".into(),
+            removable: vec!["db-000011".into(), "db-000013".into()],
+        };
         current.write(root.path()).expect("written");
         assert_eq!(read(root.path()).expect("readable"), Some(current));
         // A name that was cut off, a path, and a line of something else.
-        for text in ["", "\n", "\0\0\0", "db-00001", "db-", "../db-000001", "/db-000001", "db-000001/..", "db-000001\nelse db-000002"] {
+        for text in [
+            "",
+            "\n",
+            "\0\0\0",
+            "db-00001",
+            "db-",
+            "../db-000001",
+            "/db-000001",
+            "db-000001/..",
+            "db-000001\nelse db-000002",
+        ] {
             fs::write(root.path().join(FILE), text).expect("writable");
-            assert!(matches!(read(root.path()), Err(OpenError::Incomplete(_))), "{text:?} was taken");
+            assert!(
+                matches!(read(root.path()), Err(OpenError::Incomplete(_))),
+                "{text:?} was taken"
+            );
         }
         fs::write(root.path().join(FILE), "db-000001").expect("writable");
-        assert_eq!(read(root.path()).expect("as an editor may leave it"), Some(CurrentFile::first()));
+        assert_eq!(
+            read(root.path()).expect("as an editor may leave it"),
+            Some(CurrentFile::first())
+        );
     }
 }

@@ -30,7 +30,10 @@ use parking_lot::Mutex;
 
 use super::{
     current::{self, CurrentFile},
-    identity::{Lineage, Owner, begun_at, begun_identity, check_identity, new_identity, not_ours, restored_at},
+    identity::{
+        Lineage, Owner, begun_at, begun_identity, check_identity, new_identity, not_ours,
+        restored_at,
+    },
     lock::{Lock, check_free, lock},
 };
 use crate::{
@@ -62,7 +65,10 @@ pub struct DataDirectory {
 
 impl DataDirectory {
     pub(crate) fn open(root: &Path, owner: Owner) -> Result<Self, OpenError> {
-        let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
+        let unusable = |error: io::Error| OpenError::Unusable {
+            path: root.to_owned(),
+            reason: error.to_string(),
+        };
         check_permissions(root, Purpose::Serve)?;
         // Asked before anything is made: a foreign directory is left as it was.
         refuse_others(root)?;
@@ -79,7 +85,8 @@ impl DataDirectory {
         // Left by a restore that was cut short after its last file. Another restore would take it for leave to begin anew.
         remove_if_there(&root.join(RESTORING)).map_err(unusable)?;
         let text = fs::read_to_string(&identity).map_err(unusable)?;
-        let (identity, restored_at) = (check_identity(root, &text, Some(owner))?, restored_at(&text));
+        let (identity, restored_at) =
+            (check_identity(root, &text, Some(owner))?, restored_at(&text));
         let named = current::read(root)?;
         let is_new = named.is_none();
         let current = named.unwrap_or_else(CurrentFile::first);
@@ -177,7 +184,10 @@ impl DataDirectory {
 
     /// Makes the data those of a node that begins a cluster, from the moment the rename is on disk.
     pub(crate) fn begin_cluster(&self, id: &str, origin: &str, end: RecordId) -> io::Result<()> {
-        let lineage = Lineage { origins: [&self.lineage.origins[..], &[origin.to_owned()]].concat(), ..self.lineage.clone() };
+        let lineage = Lineage {
+            origins: [&self.lineage.origins[..], &[origin.to_owned()]].concat(),
+            ..self.lineage.clone()
+        };
         write_atomically(&self.root.join("IDENTITY"), &(begun_identity(id, end) + &lineage.lines()))
     }
 
@@ -208,7 +218,10 @@ impl DataDirectory {
     /// Makes a database the current one. It is that from the moment the rename is on disk. After an error either may be: then nothing
     /// may be written to the one before.
     pub(crate) fn switch_to(&self, database: &Path) -> io::Result<()> {
-        let name = database.file_name().and_then(|name| name.to_str()).ok_or(io::ErrorKind::InvalidInput)?;
+        let name = database
+            .file_name()
+            .and_then(|name| name.to_str())
+            .ok_or(io::ErrorKind::InvalidInput)?;
         let mut current = self.current.lock();
         let mut removable = current.removable.clone();
         removable.push(current.database.clone());
@@ -283,11 +296,14 @@ pub fn identify(root: &Path) -> Result<String, OpenError> {
 }
 
 pub(crate) fn look(root: &Path) -> Result<DirectoryView, OpenError> {
-    let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
+    let unusable =
+        |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
     check_permissions(root, Purpose::Read)?;
     let identity = match fs::read_to_string(root.join("IDENTITY")) {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound && root.is_dir() => return Err(not_ours(root)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && root.is_dir() => {
+            return Err(not_ours(root));
+        }
         Err(error) => return Err(unusable(error)),
     };
     let lock = check_free(root)?;
@@ -300,9 +316,14 @@ pub(crate) fn look(root: &Path) -> Result<DirectoryView, OpenError> {
 pub(crate) fn holds_foreign_files(root: &Path) -> io::Result<bool> {
     match fs::read_dir(root) {
         Ok(files) => {
-            let names: Vec<_> = files.map(|file| file.map(|file| file.file_name())).collect::<Result<_, _>>()?;
+            let names: Vec<_> =
+                files.map(|file| file.map(|file| file.file_name())).collect::<Result<_, _>>()?;
             // A new file system has lost+found.
-            Ok(names.iter().any(|name| !["LOCK", "IDENTITY.new", "RESTORING.new", "lost+found"].iter().any(|ours| name == ours)))
+            Ok(names.iter().any(|name| {
+                !["LOCK", "IDENTITY.new", "RESTORING.new", "lost+found"]
+                    .iter()
+                    .any(|ours| name == ours)
+            }))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),

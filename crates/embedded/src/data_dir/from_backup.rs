@@ -59,7 +59,10 @@ pub(crate) struct RestoreTarget {
 impl RestoreTarget {
     /// Takes a directory that is new or empty, or holds a store without a write, or what a restore that was cut short left there.
     pub(crate) fn begin<T: Tables>(root: &Path) -> Result<Self, OpenError> {
-        let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
+        let unusable = |error: io::Error| OpenError::Unusable {
+            path: root.to_owned(),
+            reason: error.to_string(),
+        };
         data_directory::check_permissions(root, Purpose::Serve)?;
         if holds_data(root).map_err(unusable)? {
             // A process that has it open would have to be stopped first: that is the better advice.
@@ -78,7 +81,8 @@ impl RestoreTarget {
         }
         shut_out_others(root);
         let target = Self { root: root.to_owned(), identity, made, finished: false, _lock: lock };
-        write_atomically(&root.join(RESTORING), "a restore is under way, or was cut short\n").map_err(unusable)?;
+        write_atomically(&root.join(RESTORING), "a restore is under way, or was cut short\n")
+            .map_err(unusable)?;
         // A store that is replaced is one until its identity is gone.
         remove_if_there(&root.join("IDENTITY")).map_err(unusable)?;
         reserve::release(root).map_err(unusable)?;
@@ -106,7 +110,12 @@ impl RestoreTarget {
 
     /// Makes it a data directory, once all files are there and on disk, that must hold all up to an end. Gives its identity. Where root
     /// restores into a directory of another user, the files are that user's.
-    pub(crate) fn finish(mut self, from: &str, end: AppliedPosition, lineage: &Lineage) -> io::Result<String> {
+    pub(crate) fn finish(
+        mut self,
+        from: &str,
+        end: AppliedPosition,
+        lineage: &Lineage,
+    ) -> io::Result<String> {
         let (text, id) = self.identity.clone();
         File::open(self.database())?.sync_all()?;
         CurrentFile::first().write(&self.root)?;
@@ -128,7 +137,8 @@ pub(crate) fn holds_store<T: Tables>(root: &Path) -> bool {
 
 /// Whether there is anything but what a restore left that was cut short.
 fn holds_data(root: &Path) -> io::Result<bool> {
-    Ok(root.join("IDENTITY").exists() || (!root.join(RESTORING).exists() && data_directory::holds_foreign_files(root)?))
+    Ok(root.join("IDENTITY").exists()
+        || (!root.join(RESTORING).exists() && data_directory::holds_foreign_files(root)?))
 }
 
 impl Drop for RestoreTarget {
@@ -142,7 +152,11 @@ impl Drop for RestoreTarget {
         let gone = fs::remove_dir_all(self.database()).is_ok() || !self.database().exists();
         let _ = fs::remove_file(self.root.join("CURRENT"));
         let _ = fs::remove_file(self.root.join(mark::FILE));
-        if gone && fs::remove_file(self.root.join(RESTORING)).is_ok() && fs::remove_file(self.root.join("LOCK")).is_ok() && self.made {
+        if gone
+            && fs::remove_file(self.root.join(RESTORING)).is_ok()
+            && fs::remove_file(self.root.join("LOCK")).is_ok()
+            && self.made
+        {
             let _ = fs::remove_dir(&self.root);
         }
     }

@@ -64,25 +64,40 @@ pub(crate) struct Lineage {
 
 impl Lineage {
     pub(crate) fn parse(text: &str) -> Self {
-        let origins = text.lines().filter_map(|line| line.strip_prefix(RESTORED_FROM).or(line.strip_prefix(MADE_FROM))?.split(' ').next());
+        let origins = text.lines().filter_map(|line| {
+            line.strip_prefix(RESTORED_FROM).or(line.strip_prefix(MADE_FROM))?.split(' ').next()
+        });
         Self {
             origins: origins.map(str::to_owned).collect(),
             continued: record_after(text, CONTINUES),
             abandoned: record_after(text, ABANDONS),
-            revision_floor: text.lines().find_map(|line| line.strip_prefix(REVISION_FLOOR)?.trim().parse().ok()).map(Revision),
-            tokens: if text.lines().any(|line| line.trim() == KEEPS_TOKENS) { Tokens::Keep } else { Tokens::Drop },
+            revision_floor: text
+                .lines()
+                .find_map(|line| line.strip_prefix(REVISION_FLOOR)?.trim().parse().ok())
+                .map(Revision),
+            tokens: if text.lines().any(|line| line.trim() == KEEPS_TOKENS) {
+                Tokens::Keep
+            } else {
+                Tokens::Drop
+            },
         }
     }
 
     pub(crate) fn lines(&self) -> String {
-        let record = |label: &str, record: Option<RecordId>| record.map(|RecordId { number, run }| format!("{label}{number} {run}\n"));
+        let record = |label: &str, record: Option<RecordId>| {
+            record.map(|RecordId { number, run }| format!("{label}{number} {run}\n"))
+        };
         let optional = [
             record(CONTINUES, self.continued),
             record(ABANDONS, self.abandoned),
             self.revision_floor.map(|revision| format!("{REVISION_FLOOR}{revision}\n")),
             (self.tokens == Tokens::Keep).then(|| format!("{KEEPS_TOKENS}\n")),
         ];
-        self.origins.iter().map(|origin| format!("{MADE_FROM}{origin}\n")).chain(optional.into_iter().flatten()).collect()
+        self.origins
+            .iter()
+            .map(|origin| format!("{MADE_FROM}{origin}\n"))
+            .chain(optional.into_iter().flatten())
+            .collect()
     }
 }
 
@@ -92,22 +107,31 @@ pub fn cluster_name(number: u32) -> String {
 }
 
 /// Checks the format, and gives the id. Without an `owner`, either format is taken.
-pub(crate) fn check_identity(root: &Path, text: &str, owner: Option<Owner>) -> Result<String, OpenError> {
-    let format = text.lines().find_map(|line| line.strip_prefix("kvstore format ")?.trim().parse::<u32>().ok());
-    let unusable = |reason: &str| OpenError::Unusable { path: root.to_owned(), reason: reason.to_owned() };
+pub(crate) fn check_identity(
+    root: &Path,
+    text: &str,
+    owner: Option<Owner>,
+) -> Result<String, OpenError> {
+    let format = text
+        .lines()
+        .find_map(|line| line.strip_prefix("kvstore format ")?.trim().parse::<u32>().ok());
+    let unusable =
+        |reason: &str| OpenError::Unusable { path: root.to_owned(), reason: reason.to_owned() };
     match format {
         Some(CLUSTER_FORMAT) if owner == Some(Owner::Node) => {
             Err(unusable("it belongs to a node of a cluster, which is started with REPLICA_NODES"))
         }
-        Some(1 | DATA_FORMAT) if owner == Some(Owner::Cluster) => {
-            Err(unusable("it holds the data of a single node, and REPLICA_NODES asks for one of a cluster: see `kvstore cluster init`"))
-        }
+        Some(1 | DATA_FORMAT) if owner == Some(Owner::Cluster) => Err(unusable(
+            "it holds the data of a single node, and REPLICA_NODES asks for one of a cluster: see `kvstore cluster init`",
+        )),
         // The start that converts the data raises it (`format_1.rs`).
         Some(1 | DATA_FORMAT | CLUSTER_FORMAT) => {
             let id = text.lines().find_map(|line| line.strip_prefix("id "));
             id.map(|id| id.trim().to_owned()).ok_or_else(|| not_ours(root))
         }
-        Some(found) if found > CLUSTER_FORMAT => Err(OpenError::Newer { path: root.to_owned(), found, known: CLUSTER_FORMAT }),
+        Some(found) if found > CLUSTER_FORMAT => {
+            Err(OpenError::Newer { path: root.to_owned(), found, known: CLUSTER_FORMAT })
+        }
         _ => Err(not_ours(root)),
     }
 }
@@ -123,7 +147,8 @@ pub(crate) fn begun_at(text: &str) -> Option<RecordId> {
 }
 
 fn record_after(text: &str, words: &str) -> Option<RecordId> {
-    let (number, run) = text.lines().find_map(|line| line.strip_prefix(words))?.trim().split_once(' ')?;
+    let (number, run) =
+        text.lines().find_map(|line| line.strip_prefix(words))?.trim().split_once(' ')?;
     Some(RecordId { number: number.parse().ok()?, run: run.parse().ok()? })
 }
 

@@ -23,7 +23,8 @@ impl Drop for Lock {
 }
 
 pub(super) fn lock(root: &Path) -> Result<Lock, OpenError> {
-    let opened = OpenOptions::new().create(true).truncate(false).write(true).open(root.join("LOCK"));
+    let opened =
+        OpenOptions::new().create(true).truncate(false).write(true).open(root.join("LOCK"));
     let lock = opened.map_err(|error| match error.kind() {
         io::ErrorKind::PermissionDenied => permissions::refusal(root, root.join("LOCK")),
         _ => OpenError::Unusable { path: root.to_owned(), reason: error.to_string() },
@@ -49,7 +50,10 @@ fn not_locked(root: &Path, error: Errno) -> OpenError {
         return OpenError::InUse(root.to_owned());
     }
     let error = io::Error::from(error);
-    OpenError::Unusable { path: root.to_owned(), reason: format!("its file system gives no lock on LOCK (flock): {error}") }
+    OpenError::Unusable {
+        path: root.to_owned(),
+        reason: format!("its file system gives no lock on LOCK (flock): {error}"),
+    }
 }
 
 #[cfg(test)]
@@ -63,7 +67,8 @@ mod tests {
         for _ in 0..2 {
             let held = lock(root.path()).expect("it is free");
             assert!(matches!(lock(root.path()), Err(OpenError::InUse(_))), "it is held");
-            let copy = held.0.try_clone().expect("a copy, as a process that is being started has one");
+            let copy =
+                held.0.try_clone().expect("a copy, as a process that is being started has one");
             drop(held);
             drop(lock(root.path()).expect("it is free again"));
             drop(copy);

@@ -22,8 +22,17 @@ use crate::{
 };
 
 /// What a start makes. Any other file may be the only copy of something.
-const MADE_BY_A_START: [&str; 9] =
-    ["LOCK", "IDENTITY", current::FILE, mark::FILE, archive_hold::FILE, reserve::FILE, reserve::INODES, FIRST, RESTORING];
+const MADE_BY_A_START: [&str; 9] = [
+    "LOCK",
+    "IDENTITY",
+    current::FILE,
+    mark::FILE,
+    archive_hold::FILE,
+    reserve::FILE,
+    reserve::INODES,
+    FIRST,
+    RESTORING,
+];
 
 /// Whether a data directory that no server uses holds such a store. Tables, log and mark must all say so: each may have been lost by itself.
 pub(super) fn is_unwritten<T: Tables>(root: &Path) -> bool {
@@ -35,11 +44,16 @@ fn look<T: Tables>(root: &Path) -> Option<bool> {
     for file in fs::read_dir(root).ok()? {
         let name = file.ok()?.file_name();
         // Checkpoints are copies of the tables, which a start removes. A volume has lost+found, which a restore leaves alone.
-        if name != "checkpoints" && name != "lost+found" && !MADE_BY_A_START.iter().any(|known| name == *known) {
+        if name != "checkpoints"
+            && name != "lost+found"
+            && !MADE_BY_A_START.iter().any(|known| name == *known)
+        {
             return Some(false);
         }
     }
-    let store = check_identity(root, &fs::read_to_string(root.join("IDENTITY")).ok()?, Some(Owner::Node)).ok()?;
+    let store =
+        check_identity(root, &fs::read_to_string(root.join("IDENTITY")).ok()?, Some(Owner::Node))
+            .ok()?;
     let database = root.join(current::read(root).ok()??.database);
     let marked = Marked::read(root, &store, &database).ok()?;
     let opened = ReadOnlyDatabase::<T>::open(&database, &store, CHECK_MEMORY_MB).ok()?;

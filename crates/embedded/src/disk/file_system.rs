@@ -38,14 +38,17 @@ pub fn trims_at_once(dir: &Path) -> bool {
     let Ok(found) = fs::metadata(dir) else { return false };
     let (major, minor) = (rustix::fs::major(found.dev()), rustix::fs::minor(found.dev()));
     kind(dir) == Some(EXT4)
-        && fs::read_to_string("/proc/self/mountinfo").is_ok_and(|mounts| has_discard(&mounts, &format!("{major}:{minor}")))
+        && fs::read_to_string("/proc/self/mountinfo")
+            .is_ok_and(|mounts| has_discard(&mounts, &format!("{major}:{minor}")))
 }
 
 /// A line is `22 27 254:0 / /mnt rw - ext4 /dev/vda rw,discard`, by `proc_pid_mountinfo(5)`: the device is the third word, the file
 /// system's own options are the last.
 fn has_discard(mounts: &str, device: &str) -> bool {
     let of_device = mounts.lines().filter(|line| line.split(' ').nth(2) == Some(device));
-    let mut options = of_device.filter_map(|line| line.split(' ').next_back()).flat_map(|options| options.split(','));
+    let mut options = of_device
+        .filter_map(|line| line.split(' ').next_back())
+        .flat_map(|options| options.split(','));
     options.any(|option| option == "discard")
 }
 

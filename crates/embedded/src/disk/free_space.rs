@@ -53,7 +53,11 @@ impl Space {
             return WriteAvailability::Low(Shortage::Space { floor_bytes });
         }
         let free = self.free_inodes.load(Ordering::Relaxed);
-        if free < FREE_INODES_MIN { WriteAvailability::Low(Shortage::Inodes { free }) } else { WriteAvailability::Enough }
+        if free < FREE_INODES_MIN {
+            WriteAvailability::Low(Shortage::Inodes { free })
+        } else {
+            WriteAvailability::Enough
+        }
     }
 
     pub(crate) const fn floor_bytes(&self) -> u64 {
@@ -66,18 +70,24 @@ impl Space {
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
-        let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
+        let now =
+            u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
         let asked = self.asked.load(Ordering::Relaxed);
         let is_fresh = asked != 0 && now.saturating_sub(asked) < FRESH.as_millis() as u64;
         // Of several that find it stale, one asks.
-        if is_fresh || self.asked.compare_exchange(asked, now, Ordering::AcqRel, Ordering::Relaxed).is_err() {
+        if is_fresh
+            || self.asked.compare_exchange(asked, now, Ordering::AcqRel, Ordering::Relaxed).is_err()
+        {
             return self.free.load(Ordering::Relaxed);
         }
         match rustix::fs::statvfs(&self.path) {
             Ok(disk) => {
                 let free = disk.f_bavail.saturating_mul(disk.f_frsize);
                 self.free.store(free, Ordering::Relaxed);
-                self.free_inodes.store(if disk.f_files == 0 { u64::MAX } else { disk.f_favail }, Ordering::Relaxed);
+                self.free_inodes.store(
+                    if disk.f_files == 0 { u64::MAX } else { disk.f_favail },
+                    Ordering::Relaxed,
+                );
                 free
             }
             Err(error) => {

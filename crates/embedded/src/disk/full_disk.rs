@@ -60,7 +60,10 @@ impl FullDisk {
         let now = Instant::now();
         if probes.as_ref().is_none_or(|probes| now - probes.last >= PROBE_EVERY) {
             let since = probes.as_ref().and_then(|probes| probes.has_room_since);
-            *probes = Some(Probes { last: now, has_room_since: has_room().then(|| since.unwrap_or(now)) });
+            *probes = Some(Probes {
+                last: now,
+                has_room_since: has_room().then(|| since.unwrap_or(now)),
+            });
         }
         let since = probes.as_ref().and_then(|probes| probes.has_room_since);
         let is_stuck = since.is_some_and(|since| now - since >= RECOVERY_MAX);

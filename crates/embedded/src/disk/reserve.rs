@@ -38,7 +38,8 @@ pub(crate) fn keep(root: &Path, bytes: u64) {
         if disk.f_files > 0 && disk.f_favail > 2 * INODES_KEPT {
             keep_inodes(&root.join(INODES))?;
         }
-        let file = OpenOptions::new().create(true).truncate(false).write(true).open(root.join(FILE))?;
+        let file =
+            OpenOptions::new().create(true).truncate(false).write(true).open(root.join(FILE))?;
         let kept = file.metadata()?.len();
         let bytes = bytes.min(kept + free_bytes(&disk) / 2);
         if bytes > kept { Ok(fallocate(&file, FallocateFlags::empty(), 0, bytes)?) } else { Ok(()) }
@@ -52,10 +53,12 @@ pub(crate) fn keep(root: &Path, bytes: u64) {
 /// Whether a start would find room.
 pub(crate) fn has_room(root: &Path) -> bool {
     let path = root.join(PROBE);
-    let made = File::create(&path).and_then(|file| match fallocate(&file, FallocateFlags::empty(), 0, START_BYTES) {
-        // Not every file system can tell.
-        Err(Errno::OPNOTSUPP) => Ok(()),
-        made => Ok(made?),
+    let made = File::create(&path).and_then(|file| {
+        match fallocate(&file, FallocateFlags::empty(), 0, START_BYTES) {
+            // Not every file system can tell.
+            Err(Errno::OPNOTSUPP) => Ok(()),
+            made => Ok(made?),
+        }
     });
     // One that stays is overwritten by the next.
     let _ = fs::remove_file(path);
@@ -88,7 +91,9 @@ pub(crate) fn release_if_full(root: &Path) -> io::Result<()> {
         return Ok(());
     }
     if release(root)? {
-        tracing::warn!("the disk is full: the room that was kept for this start is used. Free some space");
+        tracing::warn!(
+            "the disk is full: the room that was kept for this start is used. Free some space"
+        );
     }
     Ok(())
 }

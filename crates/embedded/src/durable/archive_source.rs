@@ -6,7 +6,9 @@ use std::{io, sync::Arc};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use kvstore_storage::{ArchiveRole, ArchiveSource, Checkpoint, EngineError, LogRecord, Position, StoreError};
+use kvstore_storage::{
+    ArchiveRole, ArchiveSource, Checkpoint, EngineError, LogRecord, Position, StoreError,
+};
 use kvstore_types::FeedCursor;
 use parking_lot::Mutex;
 
@@ -45,7 +47,12 @@ pub(super) struct EngineSource<E, T> {
 }
 
 impl<E: Engine, T: Tables> EngineSource<E, T> {
-    pub(super) fn new(engine: &Arc<E>, database: &Arc<ArcSwap<Database<T>>>, context: &EngineContext, role: RoleOfNode) -> Option<Self> {
+    pub(super) fn new(
+        engine: &Arc<E>,
+        database: &Arc<ArcSwap<Database<T>>>,
+        context: &EngineContext,
+        role: RoleOfNode,
+    ) -> Option<Self> {
         Some(Self {
             database: Arc::clone(database),
             feed: engine.change_feed()?,
@@ -89,9 +96,16 @@ impl<E: Engine, T: Tables> ArchiveSource for EngineSource<E, T> {
 
     fn inherited_until(&self, origin: &str) -> Option<u64> {
         let is = |name: Option<&String>| name.is_some_and(|name| name == origin);
-        let restored = self.lineage.continued.filter(|_| is(self.lineage.origins.first())).map(|record| record.number);
+        let restored = self
+            .lineage
+            .continued
+            .filter(|_| is(self.lineage.origins.first()))
+            .map(|record| record.number);
         // `cluster init` and `cluster recover` each add one record that the origin never had.
-        restored.or(self.begun_at.filter(|_| is(self.lineage.origins.last())).map(|record| record.number.saturating_sub(1)))
+        restored.or(self
+            .begun_at
+            .filter(|_| is(self.lineage.origins.last()))
+            .map(|record| record.number.saturating_sub(1)))
     }
 
     fn abandoned(&self) -> Option<RecordId> {
@@ -126,16 +140,31 @@ impl<E: Engine, T: Tables> ArchiveSource for EngineSource<E, T> {
         if after.number >= end.number || after.number < readable.after {
             return Err(EngineError::Purged);
         }
-        let known = self.offsets.lock().iter().find(|(before, _)| *before == after).map(|(_, offset)| *offset);
-        let began = known.map_or_else(|| history.offset_after(after.number), |known| Ok(Some(known)))?.ok_or(EngineError::Purged)?;
+        let known = self
+            .offsets
+            .lock()
+            .iter()
+            .find(|(before, _)| *before == after)
+            .map(|(_, offset)| *offset);
+        let began = known
+            .map_or_else(|| history.offset_after(after.number), |known| Ok(Some(known)))?
+            .ok_or(EngineError::Purged)?;
         let (mut reader, mut records, mut bytes) = (history.records(), Vec::new(), 0);
         let (mut last, mut offset) = (after, began);
         while last.number < end.number && (records.is_empty() || bytes < bytes_max) {
-            let cursor = FeedCursor { record: last.number, place: (offset.segment, offset.offset), ..FeedCursor::default() };
-            let follows =
-                |record: &Record| record.id.number == last.number + 1 && name(RecordId { run: record.predecessor_run, ..last }) == last;
+            let cursor = FeedCursor {
+                record: last.number,
+                place: (offset.segment, offset.offset),
+                ..FeedCursor::default()
+            };
+            let follows = |record: &Record| {
+                record.id.number == last.number + 1
+                    && name(RecordId { run: record.predecessor_run, ..last }) == last
+            };
             let read = reader.record_after(&cursor, &mut |_| true).map_err(EngineError::from);
-            let (record, next) = match read.and_then(|read| read.filter(|(record, _)| follows(record)).ok_or(EngineError::Purged)) {
+            let (record, next) = match read.and_then(|read| {
+                read.filter(|(record, _)| follows(record)).ok_or(EngineError::Purged)
+            }) {
                 Ok(read) => read,
                 Err(error) if records.is_empty() => return Err(error),
                 // The next call meets it again.
@@ -156,7 +185,8 @@ impl<E: Engine, T: Tables> ArchiveSource for EngineSource<E, T> {
     fn checkpoint(&self) -> Result<(Checkpoint, RecordId, Position), StoreError> {
         checkpoint::check_room(&*self.engine)?;
         let checkpoint = checkpoint::make(&*self.engine)?;
-        let tip = read_only::tip::<T>(checkpoint.path()).map_err(|error| StoreError::Checkpoint(error.to_string()))?;
+        let tip = read_only::tip::<T>(checkpoint.path())
+            .map_err(|error| StoreError::Checkpoint(error.to_string()))?;
         Ok((checkpoint, self.naming()(tip.record), tip.position))
     }
 

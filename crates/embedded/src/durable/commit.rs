@@ -27,7 +27,11 @@ impl<T: Tables> Database<T> {
     }
 
     /// Sets the last stamp, also back.
-    pub(crate) fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> {
+    pub(crate) fn set_stamp(
+        &self,
+        stamp: Timestamp,
+        meta: &[(&str, &[u8])],
+    ) -> Result<(), EngineError> {
         let position = Position { stamp, ..self.position() };
         let meta = meta.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec())).collect();
         self.commit(CommitRecord { position, meta, ..self.empty_record() })
@@ -37,10 +41,18 @@ impl<T: Tables> Database<T> {
     pub(crate) fn forget_access(&self) -> Result<(), EngineError> {
         let key = Key::of_access_document();
         let Some(header) = self.stored_header(&key, ReadTier::Disk)? else { return Ok(()) };
-        let before = Stored { revision: header.revision, expires_at: header.expires_at, is_out_of_line: is_out_of_line(header.value_len) };
+        let before = Stored {
+            revision: header.revision,
+            expires_at: header.expires_at,
+            is_out_of_line: is_out_of_line(header.value_len),
+        };
         let mut record = self.empty_record();
         record.position.revision = record.position.revision.next();
-        record.keys.push(KeyChange { key, before: Some(before), after: After::Deleted(record.position.revision) });
+        record.keys.push(KeyChange {
+            key,
+            before: Some(before),
+            after: After::Deleted(record.position.revision),
+        });
         self.commit(record)
     }
 
@@ -60,12 +72,17 @@ impl<T: Tables> Database<T> {
 
     /// Applies a record that is in the log, and shows it. It waits for `write_back`.
     pub(crate) fn apply_logged(&self, id: RecordId, record: &CommitRecord) {
-        let tip = Tip { position: record.position, record: id, request_bytes: record.request_bytes };
+        let tip =
+            Tip { position: record.position, record: id, request_bytes: record.request_bytes };
         let write = self.cache.begin_write(id.number);
         let mut dirty = self.dirty.lock();
         dirty.next.add_record(record, tip);
         for change in &record.keys {
-            let entry = if let After::Put(header, value) = &change.after { Some((*header, value)) } else { None };
+            let entry = if let After::Put(header, value) = &change.after {
+                Some((*header, value))
+            } else {
+                None
+            };
             dirty.next.add_key(change, write.put(&change.key, entry));
         }
         drop(dirty);
@@ -84,7 +101,14 @@ impl<T: Tables> Database<T> {
                 After::Expired => before,
             };
             // Where no revision was used, one later makes sure that a header loaded before this is loaded again.
-            recent.note(key, if revision > before { revision } else { Revision(record.position.revision.0.saturating_add(1)) });
+            recent.note(
+                key,
+                if revision > before {
+                    revision
+                } else {
+                    Revision(record.position.revision.0.saturating_add(1))
+                },
+            );
         }
     }
 }
@@ -125,6 +149,8 @@ impl<T: Tables> State for Database<T> {
             return Ok(());
         }
         // What could not be written is served from memory, as long as there is room.
-        self.write_back_later().map_err(|error| EngineError::Write(format!("a write is in the log, and could not be applied: {error}")))
+        self.write_back_later().map_err(|error| {
+            EngineError::Write(format!("a write is in the log, and could not be applied: {error}"))
+        })
     }
 }

@@ -94,7 +94,13 @@ struct Folder {
 
 impl<T: Tables> Database<T> {
     /// `tip` is that of the tables; the log goes on where they and the records after them end.
-    pub(crate) fn new(tables: T, path: PathBuf, tip: Tip, log: Arc<dyn CommitLog>, context: &EngineContext) -> Self {
+    pub(crate) fn new(
+        tables: T,
+        path: PathBuf,
+        tip: Tip,
+        log: Arc<dyn CommitLog>,
+        context: &EngineContext,
+    ) -> Self {
         let written = Arc::new(AtomicU64::new(tip.record.number));
         Self {
             number: OPENED.fetch_add(1, Ordering::Relaxed),
@@ -108,7 +114,9 @@ impl<T: Tables> Database<T> {
             writing_back: Mutex::default(),
             signal: Arc::clone(&context.signal),
             page_at: Mutex::default(),
-            dirty_bytes_max: usize::try_from(context.config.memory.entry_cache / 4).unwrap_or(usize::MAX).min(DIRTY_BYTES_MAX),
+            dirty_bytes_max: usize::try_from(context.config.memory.entry_cache / 4)
+                .unwrap_or(usize::MAX)
+                .min(DIRTY_BYTES_MAX),
             recent: Mutex::new(RecentChanges::new()),
             tip: RwLock::new(tip),
             forgotten: AtomicI64::new(0),
@@ -204,7 +212,9 @@ impl<T: Tables> Database<T> {
         let EngineError::NoSpace(reason) = error else { return Ok(()) };
         self.full_disk.refuse(reason);
         if self.is_stuck() {
-            return Err(EngineError::Write(format!("tables could not be written ({reason}), and have to be opened again")));
+            return Err(EngineError::Write(format!(
+                "tables could not be written ({reason}), and have to be opened again"
+            )));
         }
         Ok(())
     }
@@ -259,7 +269,10 @@ pub(crate) fn stored_tip(tables: &impl Tables) -> Result<Tip, EngineError> {
 }
 
 pub(crate) fn stored_meta(tables: &impl Tables, name: &str) -> Result<Option<Bytes>, EngineError> {
-    Ok(tables.get(Table::Meta, &meta_key(name), None, ReadMode::Cached)?.as_deref().map(Bytes::copy_from_slice))
+    Ok(tables
+        .get(Table::Meta, &meta_key(name), None, ReadMode::Cached)?
+        .as_deref()
+        .map(Bytes::copy_from_slice))
 }
 
 /// Tables that were never written have no tip.

@@ -14,13 +14,21 @@ use crate::{
     log::commit_record::{After, CommitRecord, KeyChange, Stored},
     tables::{
         ReadMode, Span, Table, Tables,
-        layout::{Placement, decode_expiry, expiry_key, first_expiry_key_after, key_after, parse_expiry_key},
+        layout::{
+            Placement, decode_expiry, expiry_key, first_expiry_key_after, key_after,
+            parse_expiry_key,
+        },
     },
 };
 
 impl<T: Tables> Database<T> {
     /// Expired entries in their order. It stops early where their keys take as many bytes as a commit group may.
-    pub(super) fn due(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError> {
+    pub(super) fn due(
+        &self,
+        after: Option<&ExpiredEntry>,
+        now: Timestamp,
+        limit: usize,
+    ) -> Result<Vec<ExpiredEntry>, EngineError> {
         if let Err(error) = self.write_back(WhenFull::Fail) {
             // Then nothing can be deleted either.
             tracing::debug!(%error, "what was written last is not in the index by expiry yet");
@@ -44,10 +52,17 @@ impl<T: Tables> Database<T> {
     pub(super) fn next_expiry(&self, after: Timestamp) -> Result<Option<Timestamp>, EngineError> {
         self.write_back(WhenFull::Wait)?;
         let span = Span { lower: first_expiry_key_after(after), ..Span::default() };
-        self.tables.scan(Table::Expiry, span, None, ReadMode::Cached, |indexed, _| Ok(ControlFlow::Break(parse_expiry_key(indexed)?.0)))
+        self.tables.scan(Table::Expiry, span, None, ReadMode::Cached, |indexed, _| {
+            Ok(ControlFlow::Break(parse_expiry_key(indexed)?.0))
+        })
     }
 
-    pub(super) fn reclaim(&self, due: &[ExpiredEntry], certain: Timestamp, proposed: Timestamp) -> Result<ReclaimCounts, EngineError> {
+    pub(super) fn reclaim(
+        &self,
+        due: &[ExpiredEntry],
+        certain: Timestamp,
+        proposed: Timestamp,
+    ) -> Result<ReclaimCounts, EngineError> {
         if self.tables.damage().is_some() {
             return Ok(ReclaimCounts::default());
         }
@@ -58,7 +73,8 @@ impl<T: Tables> Database<T> {
         let before = self.position();
         // No revision is used, and the stamp stays where it is unless time went on: a caller can't tell that this ran.
         let position = Position { stamp: before.stamp.max(proposed), ..before };
-        let keys = self.still_indexed(due.iter().filter(|expired| expired.expires_at <= position.stamp))?;
+        let keys =
+            self.still_indexed(due.iter().filter(|expired| expired.expires_at <= position.stamp))?;
         let (requests, bytes) = self.ended_requests(certain)?;
         let counts = ReclaimCounts { entries: keys.len(), requests: requests.len() };
         let request_bytes = self.request_bytes().saturating_sub(bytes);
@@ -70,15 +86,24 @@ impl<T: Tables> Database<T> {
     }
 
     /// The deletes of those entries that the index still names. They are neighbours in it, so one scan finds them.
-    fn still_indexed<'a>(&self, due: impl Iterator<Item = &'a ExpiredEntry>) -> Result<Vec<KeyChange>, EngineError> {
+    fn still_indexed<'a>(
+        &self,
+        due: impl Iterator<Item = &'a ExpiredEntry>,
+    ) -> Result<Vec<KeyChange>, EngineError> {
         let due: BTreeMap<_, _> = due.map(|expired| (indexed_key(expired), expired)).collect();
         let mut keys = Vec::with_capacity(due.len());
-        let Some((first, last)) = due.keys().next().zip(due.keys().next_back()) else { return Ok(keys) };
+        let Some((first, last)) = due.keys().next().zip(due.keys().next_back()) else {
+            return Ok(keys);
+        };
         let span = Span { lower: first.clone(), upper: Some(key_after(last)), reverse: false };
         self.tables.scan(Table::Expiry, span, None, ReadMode::Cached, |indexed, placement| {
             if let Some(ExpiredEntry { key, revision, expires_at }) = due.get(indexed) {
                 let is_out_of_line = decode_expiry(placement)? == Placement::OutOfLine;
-                let before = Some(Stored { revision: *revision, expires_at: Some(*expires_at), is_out_of_line });
+                let before = Some(Stored {
+                    revision: *revision,
+                    expires_at: Some(*expires_at),
+                    is_out_of_line,
+                });
                 keys.push(KeyChange { key: key.clone(), before, after: After::Expired });
             }
             Ok(ControlFlow::<()>::Continue(()))

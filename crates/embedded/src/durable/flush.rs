@@ -26,7 +26,9 @@ impl<T: Tables> Database<T> {
         let mut flushes = 0;
         while self.persisted()?.number < applied.number {
             if flushes == FLUSHES_MAX {
-                return Err(EngineError::Write("the last writes could not be put into tables".into()));
+                return Err(EngineError::Write(
+                    "the last writes could not be put into tables".into(),
+                ));
             }
             self.tables.flush(true)?;
             flushes += 1;

@@ -27,7 +27,10 @@ use std::{
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kvstore_storage::{ArchiveSource, EngineError, Held, OpenError, Position, Shortage};
-use kvstore_types::{Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp, WriteBatch};
+use kvstore_types::{
+    Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
+    WriteBatch,
+};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::{
@@ -44,7 +47,8 @@ use crate::{
     data_dir::{data_directory::DataDirectory, identity::Owner, open_errors::start_error},
     disk::{free_space::Space, reserve},
     engine::{
-        Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts, RoleOfNode, WriteAvailability,
+        Disk, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier,
+        ReclaimCounts, RoleOfNode, WriteAvailability,
     },
     log::{
         CommitLog,
@@ -90,23 +94,55 @@ impl<T: Tables> DurableEngine<T> {
     pub fn open_member(config: &EmbeddedConfig, log: &mut OpenLog<'_>) -> Result<Self, OpenError> {
         Self::open_as(config, Owner::Cluster, &mut |tables, context| {
             let (directory, tip) = (&context.directory, stored_tip(&tables).map_err(start_error)?);
-            let (begins, applied) = (directory.begins_with(tip.record), directory.as_entry(tip.record));
-            let log = log(LogOf { root: directory.root(), identity: directory.identity(), applied, begins })?;
-            directory.opened().map_err(|error| OpenError::Unusable { path: config.data_dir.clone(), reason: error.to_string() })?;
+            let (begins, applied) =
+                (directory.begins_with(tip.record), directory.as_entry(tip.record));
+            let log = log(LogOf {
+                root: directory.root(),
+                identity: directory.identity(),
+                applied,
+                begins,
+            })?;
+            directory.opened().map_err(|error| OpenError::Unusable {
+                path: config.data_dir.clone(),
+                reason: error.to_string(),
+            })?;
             Ok(Database::new(tables, directory.current(), tip, log, context))
         })
     }
 
-    fn open_as(config: &EmbeddedConfig, owner: Owner, start: &mut Start<'_, T>) -> Result<Self, OpenError> {
+    fn open_as(
+        config: &EmbeddedConfig,
+        owner: Owner,
+        start: &mut Start<'_, T>,
+    ) -> Result<Self, OpenError> {
         let directory = DataDirectory::open(&config.data_dir, owner)?;
         let archive = ArchiveHold::open(config).map(Arc::new);
-        let context = EngineContext { directory, config: config.clone(), full_disk: Arc::default(), signal: Arc::default(), archive };
-        let unusable = |error: std::io::Error| OpenError::Unusable { path: config.data_dir.clone(), reason: error.to_string() };
+        let context = EngineContext {
+            directory,
+            config: config.clone(),
+            full_disk: Arc::default(),
+            signal: Arc::default(),
+            archive,
+        };
+        let unusable = |error: std::io::Error| OpenError::Unusable {
+            path: config.data_dir.clone(),
+            reason: error.to_string(),
+        };
         reserve::release_if_full(&config.data_dir).map_err(unusable)?;
-        let mut open = || start(T::open(&context.directory.current(), &context.directory, config, None)?, &context);
+        let mut open = || {
+            start(
+                T::open(&context.directory.current(), &context.directory, config, None)?,
+                &context,
+            )
+        };
         let database = match open() {
-            Err(OpenError::Full(reason)) if reserve::release(&config.data_dir).map_err(unusable)? => {
-                tracing::warn!(reason, "the disk is full: the room that was kept for this start is used. Free some space");
+            Err(OpenError::Full(reason))
+                if reserve::release(&config.data_dir).map_err(unusable)? =>
+            {
+                tracing::warn!(
+                    reason,
+                    "the disk is full: the room that was kept for this start is used. Free some space"
+                );
                 open()?
             }
             opened => opened?,
@@ -141,10 +177,15 @@ impl<T: Tables> Engine for DurableEngine<T> {
         "embedded"
     }
 
-    fn apply(&self, group: &[Proposal], proposed: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+    fn apply(
+        &self,
+        group: &[Proposal],
+        proposed: Timestamp,
+    ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let _writer = self.lock_writer();
         let database = self.database.load();
-        let GroupEvaluation { outcomes, mut record, decided_at } = evaluate_group(&**database, group, proposed);
+        let GroupEvaluation { outcomes, mut record, decided_at } =
+            evaluate_group(&**database, group, proposed);
         let keeps_refusals = database.log.keeps_refusals();
         if keeps_refusals {
             record.position.stamp = record.position.stamp.max(decided_at);
@@ -155,12 +196,21 @@ impl<T: Tables> Engine for DurableEngine<T> {
         Ok(outcomes)
     }
 
-    fn reclaim(&self, due: &[ExpiredEntry], certain: Timestamp, proposed: Timestamp) -> Result<ReclaimCounts, EngineError> {
+    fn reclaim(
+        &self,
+        due: &[ExpiredEntry],
+        certain: Timestamp,
+        proposed: Timestamp,
+    ) -> Result<ReclaimCounts, EngineError> {
         let _writer = self.lock_writer();
         self.database.load().reclaim(due, certain, proposed)
     }
 
-    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp) -> Result<RestoreOutcome, EngineError> {
+    fn restore(
+        &self,
+        batch: &RestoreBatch,
+        proposed: Timestamp,
+    ) -> Result<RestoreOutcome, EngineError> {
         let _writer = self.lock_writer();
         let database = self.database.load();
         let (outcome, record) = restore(&**database, batch, proposed)?;
@@ -170,7 +220,12 @@ impl<T: Tables> Engine for DurableEngine<T> {
         Ok(outcome)
     }
 
-    fn due(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError> {
+    fn due(
+        &self,
+        after: Option<&ExpiredEntry>,
+        now: Timestamp,
+        limit: usize,
+    ) -> Result<Vec<ExpiredEntry>, EngineError> {
         self.database.load().due(after, now, limit)
     }
 
@@ -179,27 +234,56 @@ impl<T: Tables> Engine for DurableEngine<T> {
         self.database.load().set_stamp(stamp, meta)
     }
 
-    fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError> {
+    fn get(
+        &self,
+        key: &Key,
+        projection: Projection,
+        now: Timestamp,
+        tier: ReadTier,
+    ) -> Result<Option<Entry>, EngineError> {
         self.database.load().get(key, projection, now, tier, &self.context.config.budget)
     }
 
-    fn show_cached(&self, keys: &[&str], now: Timestamp, show: &mut kvstore_storage::ShowValue<'_>) -> Option<usize> {
+    fn show_cached(
+        &self,
+        keys: &[&str],
+        now: Timestamp,
+        show: &mut kvstore_storage::ShowValue<'_>,
+    ) -> Option<usize> {
         self.database.load().show_cached(keys, now, show)
     }
 
-    fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError> {
+    fn prefetch(
+        &self,
+        batch: &WriteBatch,
+        tier: ReadTier,
+    ) -> Result<PrefetchedHeaders, EngineError> {
         self.database.load().prefetch(batch, tier, &self.context.config.budget)
     }
 
-    fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+    fn get_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
         self.database.load().get_many(keys, now, &self.context.config.budget)
     }
 
-    fn get_many_from_memory(&self, keys: &[Key], now: Timestamp, tier: ReadTier) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+    fn get_many_from_memory(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+        tier: ReadTier,
+    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
         self.database.load().get_many_from_memory(keys, now, tier, &self.context.config.budget)
     }
 
-    fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier) -> Result<Held<Page>, EngineError> {
+    fn read_range(
+        &self,
+        scan: &RangeQuery,
+        now: Timestamp,
+        tier: ReadTier,
+    ) -> Result<Held<Page>, EngineError> {
         self.database.load().read_range(scan, now, tier, &self.context.config.budget)
     }
 
@@ -255,7 +339,8 @@ impl<T: Tables> Engine for DurableEngine<T> {
         let database = self.database.load();
         // A quota has no number that could be asked for.
         let is_refusing = self.context.full_disk.refusal().is_some();
-        let missing_bytes = if is_refusing { reserve::RUNNING_BYTES } else { self.space.missing_bytes() };
+        let missing_bytes =
+            if is_refusing { reserve::RUNNING_BYTES } else { self.space.missing_bytes() };
         let has_later = missing_bytes > 0 && database.purge_log(missing_bytes);
         if let Err(error) = database.check_health() {
             return database.refuse(&error);
@@ -283,10 +368,16 @@ impl<T: Tables> Engine for DurableEngine<T> {
 
     fn disk(&self) -> Option<Disk> {
         let database = self.database.load();
-        Some(Disk { free_bytes: self.space.free_bytes(), used_bytes: database.tables.used_bytes() + database.log.figures().bytes() })
+        Some(Disk {
+            free_bytes: self.space.free_bytes(),
+            used_bytes: database.tables.used_bytes() + database.log.figures().bytes(),
+        })
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "gauges are floating point; bytes below 2^53 are exact")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "gauges are floating point; bytes below 2^53 are exact"
+    )]
     fn stats(&self) -> EngineStats {
         let database = self.database.load();
         let (mut stats, log) = (database.tables.stats(), database.log.figures());

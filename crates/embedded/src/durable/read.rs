@@ -7,7 +7,9 @@ use std::{
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvstore_storage::{Allowance, Budget, EngineError, Held, ValueShare, hold_for_patch, limits::SCAN_TIME_MS_MAX};
+use kvstore_storage::{
+    Allowance, Budget, EngineError, Held, ValueShare, hold_for_patch, limits::SCAN_TIME_MS_MAX,
+};
 use kvstore_types::{
     Entry, Header, Key, Page, Projection, RangeQuery, Timestamp, Value, WriteBatch,
     limits::{INLINE_VALUE_BYTES_MAX, PAGE_ENTRIES_MAX},
@@ -48,16 +50,34 @@ fn entry(key: &Key, record: &Record<'_>, value: Option<Bytes>) -> Entry {
 pub(super) fn value_in<T: Tables>(tables: &T, key: &Key) -> Result<Option<Bytes>, EngineError> {
     let view = View { tables, snapshot: tables.snapshot(), mode: ReadMode::Uncached };
     let stored = view.stored(key)?;
-    live(key, stored.as_deref(), Timestamp::ZERO)?.map(|record| view.value(key, &record)).transpose()
+    live(key, stored.as_deref(), Timestamp::ZERO)?
+        .map(|record| view.value(key, &record))
+        .transpose()
 }
 
 impl<T: Tables> Database<T> {
-    pub(super) fn show_cached(&self, keys: &[&str], now: Timestamp, show: &mut kvstore_storage::ShowValue<'_>) -> Option<usize> {
+    pub(super) fn show_cached(
+        &self,
+        keys: &[&str],
+        now: Timestamp,
+        show: &mut kvstore_storage::ShowValue<'_>,
+    ) -> Option<usize> {
         let found = self.cache.find_all(keys, INLINE_VALUE_BYTES_MAX);
-        let values =
-            || found.iter().map(|known| known.entry.as_ref().filter(|cached| cached.header.is_live(now)).map(|cached| &cached.value.bytes));
+        let values = || {
+            found.iter().map(|known| {
+                known
+                    .entry
+                    .as_ref()
+                    .filter(|cached| cached.header.is_live(now))
+                    .map(|cached| &cached.value.bytes)
+            })
+        };
         // Prefetch: a byte of each cache line of a short value, so that the processor's cache misses overlap.
-        let touch = |bytes: &Bytes| [0, 64, bytes.len().wrapping_sub(1)].iter().fold(0, |all, at| all ^ bytes.get(*at).unwrap_or(&0));
+        let touch = |bytes: &Bytes| {
+            [0, 64, bytes.len().wrapping_sub(1)]
+                .iter()
+                .fold(0, |all, at| all ^ bytes.get(*at).unwrap_or(&0))
+        };
         std::hint::black_box(values().flatten().fold(0, |all, bytes| all ^ touch(bytes)));
         values().all(show).then_some(found.len())
     }
@@ -73,14 +93,23 @@ impl<T: Tables> Database<T> {
     ) -> Result<Option<Entry>, EngineError> {
         let ticket = match self.cache.find(key, tier)? {
             Lookup::Hit(known) => {
-                let Some(CachedEntry { header, value }) = known.entry.as_ref().filter(|cached| cached.header.is_live(now)) else {
+                let Some(CachedEntry { header, value }) =
+                    known.entry.as_ref().filter(|cached| cached.header.is_live(now))
+                else {
                     return Ok(None);
                 };
                 let bytes = match projection {
-                    Projection::Full => Some(ValueShare::take(budget, key, header.value_len)?.hold(value.bytes.clone())),
+                    Projection::Full => Some(
+                        ValueShare::take(budget, key, header.value_len)?.hold(value.bytes.clone()),
+                    ),
                     Projection::Header => None,
                 };
-                return Ok(Some(Entry { key: key.clone(), header: *header, media_type: value.media_type.clone(), value: bytes }));
+                return Ok(Some(Entry {
+                    key: key.clone(),
+                    header: *header,
+                    media_type: value.media_type.clone(),
+                    value: bytes,
+                }));
             }
             Lookup::Miss(ticket) => ticket,
         };
@@ -109,7 +138,8 @@ impl<T: Tables> Database<T> {
         ticket: Ticket,
         budget: &Budget,
     ) -> Result<Option<Entry>, EngineError> {
-        let view = View { tables: &self.tables, snapshot: self.tables.snapshot(), mode: mode_of(tier) };
+        let view =
+            View { tables: &self.tables, snapshot: self.tables.snapshot(), mode: mode_of(tier) };
         let stored = view.stored(key)?;
         let Some(record) = live(key, stored.as_deref(), now)? else { return Ok(None) };
         let share = ValueShare::take(budget, key, record.header.value_len)?;
@@ -119,7 +149,11 @@ impl<T: Tables> Database<T> {
     }
 
     /// What is stored under a key, expired or not, without its value.
-    pub(super) fn stored_header(&self, key: &Key, tier: ReadTier) -> Result<Option<Header>, EngineError> {
+    pub(super) fn stored_header(
+        &self,
+        key: &Key,
+        tier: ReadTier,
+    ) -> Result<Option<Header>, EngineError> {
         if let Some(header) = self.cache.peek_header(key) {
             return Ok(header);
         }
@@ -127,7 +161,13 @@ impl<T: Tables> Database<T> {
             return Err(EngineError::WouldBlock);
         }
         let stored = self.tables.get(Table::Entries, key.as_bytes(), None, mode_of(tier))?;
-        stored.map(|bytes| Record::decode(&bytes).map(|record| record.header).map_err(|error| damaged(key, &error))).transpose()
+        stored
+            .map(|bytes| {
+                Record::decode(&bytes)
+                    .map(|record| record.header)
+                    .map_err(|error| damaged(key, &error))
+            })
+            .transpose()
     }
 
     /// The value of a key that has a header, expired or not. Its memory is the caller's matter.
@@ -136,16 +176,32 @@ impl<T: Tables> Database<T> {
         value.ok_or_else(|| EngineError::Damaged(format!("the value of key {key} is missing")))
     }
 
-    fn stored_entry(&self, key: &Key, tier: ReadTier, budget: &Budget) -> Result<Option<Value>, EngineError> {
+    fn stored_entry(
+        &self,
+        key: &Key,
+        tier: ReadTier,
+        budget: &Budget,
+    ) -> Result<Option<Value>, EngineError> {
         // Nothing had expired then.
         let entry = self.get(key, Projection::Full, Timestamp::ZERO, tier, budget)?;
-        Ok(entry.and_then(|Entry { value, media_type, .. }| Some(Value::from_stored(value?, media_type))))
+        Ok(entry.and_then(|Entry { value, media_type, .. }| {
+            Some(Value::from_stored(value?, media_type))
+        }))
     }
 
-    pub(super) fn prefetch(&self, batch: &WriteBatch, tier: ReadTier, budget: &Budget) -> Result<PrefetchedHeaders, EngineError> {
+    pub(super) fn prefetch(
+        &self,
+        batch: &WriteBatch,
+        tier: ReadTier,
+        budget: &Budget,
+    ) -> Result<PrefetchedHeaders, EngineError> {
         // The position comes first: a change after it may or may not be in the headers, and the committer will look.
         let as_of = self.position().revision;
-        let headers = batch.items().iter().map(|item| self.stored_header(&item.key, tier)).collect::<Result<_, _>>()?;
+        let headers = batch
+            .items()
+            .iter()
+            .map(|item| self.stored_header(&item.key, tier))
+            .collect::<Result<_, _>>()?;
         let mut values = HashMap::default();
         for (key, patch) in batch.patches() {
             if let Some(value) = self.stored_entry(key, tier, budget)? {
@@ -157,17 +213,28 @@ impl<T: Tables> Database<T> {
 
     /// Everything that was applied, what the tables lack of it, and the store time at which several entries are shown: no earlier than the last
     /// write, which may rest on one of them having expired.
-    fn view(&self, now: Timestamp, tier: ReadTier) -> Result<(View<'_, T>, Overlay, Timestamp), EngineError> {
+    fn view(
+        &self,
+        now: Timestamp,
+        tier: ReadTier,
+    ) -> Result<(View<'_, T>, Overlay, Timestamp), EngineError> {
         let (snapshot, dirty) = self.snapshot(tier)?;
         let view = View { tables: &self.tables, snapshot, mode: mode_of(tier) };
         if !dirty.is_empty() {
             return Ok((view, dirty, now.max(self.position().stamp)));
         }
-        let tip = decode_tip(self.tables.get(Table::Meta, POSITION, Some(&view.snapshot), view.mode)?.as_deref())?;
+        let tip = decode_tip(
+            self.tables.get(Table::Meta, POSITION, Some(&view.snapshot), view.mode)?.as_deref(),
+        )?;
         Ok((view, dirty, now.max(tip.position.stamp)))
     }
 
-    pub(super) fn get_many(&self, keys: &[Key], now: Timestamp, budget: &Budget) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
+    pub(super) fn get_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+        budget: &Budget,
+    ) -> Result<Held<Vec<Option<Entry>>>, EngineError> {
         let (view, dirty, now) = self.view(now, ReadTier::Disk)?;
         let mut room = Allowance::of(budget);
         let mut entries = Vec::with_capacity(keys.len());
@@ -204,7 +271,9 @@ impl<T: Tables> Database<T> {
             for key in keys {
                 let entry = self.get(key, Projection::Full, now, tier, budget)?;
                 match entry.as_ref().map(|entry| entry.header.value_len) {
-                    Some(bytes) if bytes > INLINE_VALUE_BYTES_MAX as u64 => return Err(EngineError::WouldBlock),
+                    Some(bytes) if bytes > INLINE_VALUE_BYTES_MAX as u64 => {
+                        return Err(EngineError::WouldBlock);
+                    }
                     Some(bytes) => room.take(key, bytes)?,
                     None => {}
                 }
@@ -215,7 +284,13 @@ impl<T: Tables> Database<T> {
         self.cache.between_writes(read).unwrap_or(Err(EngineError::WouldBlock))
     }
 
-    pub(super) fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier, budget: &Budget) -> Result<Held<Page>, EngineError> {
+    pub(super) fn read_range(
+        &self,
+        scan: &RangeQuery,
+        now: Timestamp,
+        tier: ReadTier,
+        budget: &Budget,
+    ) -> Result<Held<Page>, EngineError> {
         let applied = self.position().revision;
         let (view, dirty, now) = self.view(now, tier)?;
         let mut page = view.page(scan, now, budget)?;
@@ -245,55 +320,99 @@ impl<'a, T: Tables> View<'a, T> {
     }
 
     /// The value of a record, from wherever it lies.
-    fn value(&self, key: &Key, Record { header, inline, .. }: &Record<'_>) -> Result<Bytes, EngineError> {
+    fn value(
+        &self,
+        key: &Key,
+        Record { header, inline, .. }: &Record<'_>,
+    ) -> Result<Bytes, EngineError> {
         if let Some(value) = inline {
             return Ok(Bytes::copy_from_slice(value));
         }
-        let mode = if self.mode == ReadMode::Cached && header.value_len > CACHED_VALUE_BYTES_MAX { ReadMode::Uncached } else { self.mode };
+        let mode = if self.mode == ReadMode::Cached && header.value_len > CACHED_VALUE_BYTES_MAX {
+            ReadMode::Uncached
+        } else {
+            self.mode
+        };
         let stored = self
             .tables
             .get(Table::Values, &value_key(key, header.revision), Some(&self.snapshot), mode)?
-            .ok_or_else(|| EngineError::Damaged(format!("the value of key {key} at revision {} is missing", header.revision)))?;
+            .ok_or_else(|| {
+                EngineError::Damaged(format!(
+                    "the value of key {key} at revision {} is missing",
+                    header.revision
+                ))
+            })?;
         if stored.len() as u64 != header.value_len {
-            return Err(EngineError::Damaged(format!("the value of key {key} has {} bytes, not {}", stored.len(), header.value_len)));
+            return Err(EngineError::Damaged(format!(
+                "the value of key {key} has {} bytes, not {}",
+                stored.len(),
+                header.value_len
+            )));
         }
         Ok(mapped::copy(&stored))
     }
 
     /// The page as far as it is in the tables.
-    fn page(&self, scan: &RangeQuery, now: Timestamp, budget: &Budget) -> Result<Held<Page>, EngineError> {
+    fn page(
+        &self,
+        scan: &RangeQuery,
+        now: Timestamp,
+        budget: &Budget,
+    ) -> Result<Held<Page>, EngineError> {
         let (mut page, mut room) = (Page::default(), Allowance::of(budget));
         let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
         let deadline = Instant::now() + Duration::from_millis(SCAN_TIME_MS_MAX);
         let (mut examined, mut last) = (0, Vec::new());
-        let (mut span, mut mode) = (span_of(scan, scan.after.as_ref().map(Key::as_bytes)), self.mode);
+        let (mut span, mut mode) =
+            (span_of(scan, scan.after.as_ref().map(Key::as_bytes)), self.mode);
         loop {
-            let stop = self.tables.scan(Table::Entries, span, Some(&self.snapshot), mode, |stored_key, stored| {
-                let scan_is_over = examined >= scan.records_max()
-                    || (examined % RECORDS_PER_CLOCK_LOOK == RECORDS_PER_CLOCK_LOOK - 1 && Instant::now() >= deadline);
-                if page.entries.len() >= limit || scan_is_over {
-                    return Ok(ControlFlow::Break(ScanStop::PageFull));
-                }
-                examined += 1;
-                // The record of a key that a filter leaves out is not decoded.
-                if scan.filter.is_none() || std::str::from_utf8(stored_key).is_ok_and(|key| scan.selects(key)) {
-                    let key = stored_key_of(stored_key)?;
-                    if let Some(record) = live(&key, Some(stored), now)? {
-                        let is_full = scan.projection == Projection::Full;
-                        if !room.take_for_page(&key, if is_full { record.header.value_len } else { 0 })? {
-                            return Ok(ControlFlow::Break(ScanStop::PageFull));
-                        }
-                        let value = if is_full { Some(self.value(&key, &record)?) } else { None };
-                        page.entries.push(entry(&key, &record, value));
+            let stop = self.tables.scan(
+                Table::Entries,
+                span,
+                Some(&self.snapshot),
+                mode,
+                |stored_key, stored| {
+                    let scan_is_over = examined >= scan.records_max()
+                        || (examined % RECORDS_PER_CLOCK_LOOK == RECORDS_PER_CLOCK_LOOK - 1
+                            && Instant::now() >= deadline);
+                    if page.entries.len() >= limit || scan_is_over {
+                        return Ok(ControlFlow::Break(ScanStop::PageFull));
                     }
-                }
-                last.clear();
-                last.extend_from_slice(stored_key);
-                Ok(if examined == SCAN_CACHED_RECORDS_MAX { ControlFlow::Break(ScanStop::CacheLimit) } else { ControlFlow::Continue(()) })
-            })?;
+                    examined += 1;
+                    // The record of a key that a filter leaves out is not decoded.
+                    if scan.filter.is_none()
+                        || std::str::from_utf8(stored_key).is_ok_and(|key| scan.selects(key))
+                    {
+                        let key = stored_key_of(stored_key)?;
+                        if let Some(record) = live(&key, Some(stored), now)? {
+                            let is_full = scan.projection == Projection::Full;
+                            if !room.take_for_page(
+                                &key,
+                                if is_full { record.header.value_len } else { 0 },
+                            )? {
+                                return Ok(ControlFlow::Break(ScanStop::PageFull));
+                            }
+                            let value =
+                                if is_full { Some(self.value(&key, &record)?) } else { None };
+                            page.entries.push(entry(&key, &record, value));
+                        }
+                    }
+                    last.clear();
+                    last.extend_from_slice(stored_key);
+                    Ok(if examined == SCAN_CACHED_RECORDS_MAX {
+                        ControlFlow::Break(ScanStop::CacheLimit)
+                    } else {
+                        ControlFlow::Continue(())
+                    })
+                },
+            )?;
             match stop {
-                Some(ScanStop::CacheLimit) if mode == ReadMode::MemoryOnly => return Err(EngineError::WouldBlock),
-                Some(ScanStop::CacheLimit) => (span, mode) = (span_of(scan, Some(&last)), ReadMode::Uncached),
+                Some(ScanStop::CacheLimit) if mode == ReadMode::MemoryOnly => {
+                    return Err(EngineError::WouldBlock);
+                }
+                Some(ScanStop::CacheLimit) => {
+                    (span, mode) = (span_of(scan, Some(&last)), ReadMode::Uncached)
+                }
                 Some(ScanStop::PageFull) => {
                     page.next = place(&last)?;
                     return Ok(room.hold(page));
@@ -309,7 +428,9 @@ fn span_of(scan: &RangeQuery, after: Option<&[u8]>) -> Span {
     let (mut lower, mut upper) = (scan.range.lower().to_vec(), scan.range.upper());
     match (after, scan.reverse) {
         (Some(after), false) => lower = lower.max(key_after(after)),
-        (Some(after), true) => upper = Some(upper.map_or_else(|| after.to_vec(), |upper| upper.min(after.to_vec()))),
+        (Some(after), true) => {
+            upper = Some(upper.map_or_else(|| after.to_vec(), |upper| upper.min(after.to_vec())))
+        }
         (None, _) => {}
     }
     Span { lower, upper, reverse: scan.reverse }
@@ -325,7 +446,11 @@ fn place(last: &[u8]) -> Result<Option<Key>, EngineError> {
 }
 
 /// The record of a key, unless it is absent or has expired.
-fn live<'a>(key: &Key, stored: Option<&'a [u8]>, now: Timestamp) -> Result<Option<Record<'a>>, EngineError> {
+fn live<'a>(
+    key: &Key,
+    stored: Option<&'a [u8]>,
+    now: Timestamp,
+) -> Result<Option<Record<'a>>, EngineError> {
     let record = stored.map(Record::decode).transpose().map_err(|error| damaged(key, &error))?;
     Ok(record.filter(|record| record.header.is_live(now)))
 }

@@ -33,7 +33,8 @@ impl<T: Tables> ReadOnlyDatabase<T> {
         let tables = T::open_read_only(path, memory_mb)?;
         // An unreadable position is damage of its own, and says nothing about the log.
         let applied = stored_tip(&tables).unwrap_or_default().record;
-        let log = Recovery::read(&path.join(LOG), identity, applied).map_err(|error| file_error("the log", &error))?;
+        let log = Recovery::read(&path.join(LOG), identity, applied)
+            .map_err(|error| file_error("the log", &error))?;
         Ok(Self { tables, log })
     }
 
@@ -45,22 +46,27 @@ impl<T: Tables> ReadOnlyDatabase<T> {
 
 /// Where the database in this directory ends. It has no log, as in a backup.
 pub(crate) fn reached<T: Tables>(path: &Path) -> Result<AppliedPosition, OpenError> {
-    ReadOnlyDatabase::<T>::open(path, "", CHECK_MEMORY_MB)?.reached().map_err(|error| OpenError::Damaged(error.to_string()))
+    ReadOnlyDatabase::<T>::open(path, "", CHECK_MEMORY_MB)?
+        .reached()
+        .map_err(|error| OpenError::Damaged(error.to_string()))
 }
 
 /// The tip of the tables in this directory, whatever a log beside them has.
 pub(crate) fn tip<T: Tables>(path: &Path) -> Result<Tip, OpenError> {
-    stored_tip(&T::open_read_only(path, TIP_MEMORY_MB)?).map_err(|error| OpenError::Damaged(error.to_string()))
+    stored_tip(&T::open_read_only(path, TIP_MEMORY_MB)?)
+        .map_err(|error| OpenError::Damaged(error.to_string()))
 }
 
 /// The access document in the storage engine files in this directory, if the store has one.
 pub(crate) fn access_document<T: Tables>(path: &Path) -> Result<Option<Bytes>, OpenError> {
-    value_in(&T::open_read_only(path, TIP_MEMORY_MB)?, &Key::of_access_document()).map_err(|error| OpenError::Damaged(error.to_string()))
+    value_in(&T::open_read_only(path, TIP_MEMORY_MB)?, &Key::of_access_document())
+        .map_err(|error| OpenError::Damaged(error.to_string()))
 }
 
 /// When the store in a data directory that no process uses was last written, if that can be read.
 pub(crate) fn last_write<T: Tables>(root: &Path) -> Option<Timestamp> {
-    Some(open_current::<T>(root)?.reached().ok()?.position.stamp).filter(|stamp| *stamp != Timestamp::ZERO)
+    Some(open_current::<T>(root)?.reached().ok()?.position.stamp)
+        .filter(|stamp| *stamp != Timestamp::ZERO)
 }
 
 /// The last record of a single node that is not running, and the revision after that record.

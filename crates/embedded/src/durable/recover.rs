@@ -35,29 +35,51 @@ pub(super) struct RecoveredDatabase<T> {
 
 /// Replays the log onto the current tables, which must then reach the mark unless the operator accepted a loss. Nothing is cut off the log,
 /// or appended to it, before it is known to be all there.
-pub(super) fn recover<T: Tables>(tables: T, context: &EngineContext, marked: Option<&Marked>) -> Result<RecoveredDatabase<T>, OpenError> {
+pub(super) fn recover<T: Tables>(
+    tables: T,
+    context: &EngineContext,
+    marked: Option<&Marked>,
+) -> Result<RecoveredDatabase<T>, OpenError> {
     let EngineContext { directory, config, .. } = context;
     let path = &directory.current();
     let tip = stored_tip(&tables).map_err(start_error)?;
-    let unreadable = |error: std::io::Error| file_error(format_args!("the log in {}", path.join(LOG).display()), &error);
-    let log = Recovery::read(&path.join(LOG), directory.identity(), tip.record).map_err(unreadable)?;
+    let unreadable = |error: std::io::Error| {
+        file_error(format_args!("the log in {}", path.join(LOG).display()), &error)
+    };
+    let log =
+        Recovery::read(&path.join(LOG), directory.identity(), tip.record).map_err(unreadable)?;
     let reached = reached(tip, &log).map_err(start_error)?;
     if !mark::accepts_loss(directory.root()) {
-        refuse_loss(directory.root(), path, marked, reached, &log).map_err(|error| naming_archive(directory.root(), error))?;
+        refuse_loss(directory.root(), path, marked, reached, &log)
+            .map_err(|error| naming_archive(directory.root(), error))?;
     }
     if let Some(kept) = log.cut(&directory.damaged()).map_err(unreadable)? {
         report_cut(&log, &kept, reached.position);
     }
-    let appended = WriteAheadLog::begin(&path.join(LOG), directory.identity(), &log).map_err(unreadable)?;
-    let feed = ChangeFeed::of_wal(directory.identity(), path, &appended, config.budget.part(config.budget.limit() / 2));
+    let appended =
+        WriteAheadLog::begin(&path.join(LOG), directory.identity(), &log).map_err(unreadable)?;
+    let feed = ChangeFeed::of_wal(
+        directory.identity(),
+        path,
+        &appended,
+        config.budget.part(config.budget.limit() / 2),
+    );
     let local = Arc::new(LocalLog::new(appended, feed, context.archive.clone()));
     let database = Database::new(tables, path.clone(), tip, Arc::clone(&local) as _, context);
-    log.replay(|record| replay(&database, record)).and_then(|()| database.write_back(WhenFull::Fail)).map_err(start_error)?;
+    log.replay(|record| replay(&database, record))
+        .and_then(|()| database.write_back(WhenFull::Fail))
+        .map_err(start_error)?;
     local.purge(tip.record.number, &config.changes_kept, 0);
     Ok(RecoveredDatabase { database, log: local, was_cut: log.damage().is_some() })
 }
 
-fn refuse_loss(root: &Path, database: &Path, marked: Option<&Marked>, reached: AppliedPosition, log: &Recovery) -> Result<(), OpenError> {
+fn refuse_loss(
+    root: &Path,
+    database: &Path,
+    marked: Option<&Marked>,
+    reached: AppliedPosition,
+    log: &Recovery,
+) -> Result<(), OpenError> {
     let damage = log.damage().map(|damage| (damage.is_followed, damage.to_string()));
     if let Some(marked) = marked {
         marked.refuse_loss(database, reached, damage.as_ref().map(|(_, text)| text.as_str()))?;
@@ -71,9 +93,9 @@ fn refuse_loss(root: &Path, database: &Path, marked: Option<&Marked>, reached: A
 /// Adds to a refusal where the missing writes may still be.
 fn naming_archive(root: &Path, error: OpenError) -> OpenError {
     match (error, archive_hold::read(root)) {
-        (OpenError::Incomplete(text), Some(Note { place, .. })) => {
-            OpenError::Incomplete(format!("{text}. The archive may have them: `kvstore restore {place} --data-dir NEW_DIR`"))
-        }
+        (OpenError::Incomplete(text), Some(Note { place, .. })) => OpenError::Incomplete(format!(
+            "{text}. The archive may have them: `kvstore restore {place} --data-dir NEW_DIR`"
+        )),
         (error, _) => error,
     }
 }

@@ -31,7 +31,10 @@ impl<T: Tables> DurableEngine<T> {
         let database = self.database.load();
         database.write_back(WhenFull::Fail)?;
         database.tables.flush(true)?;
-        self.context.directory.begin_cluster(id, origin, database.tip().record).map_err(|error| EngineError::Write(error.to_string()))
+        self.context
+            .directory
+            .begin_cluster(id, origin, database.tip().record)
+            .map_err(|error| EngineError::Write(error.to_string()))
     }
 }
 
@@ -59,11 +62,17 @@ impl<T: Tables> Replica for DurableEngine<T> {
     }
 
     fn look_into(&self, copy: &Path, name: &str) -> Result<(RecordId, Option<Bytes>), EngineError> {
-        let tables = T::open_read_only(copy, CHECK_MEMORY_MB).map_err(|error| EngineError::Read(error.to_string()))?;
+        let tables = T::open_read_only(copy, CHECK_MEMORY_MB)
+            .map_err(|error| EngineError::Read(error.to_string()))?;
         Ok((stored_tip(&tables)?.record, stored_meta(&tables, name)?))
     }
 
-    fn verify(&self, copy: &Path, origin: CopyOrigin, cancel: &CancellationToken) -> Result<(), EngineError> {
+    fn verify(
+        &self,
+        copy: &Path,
+        origin: CopyOrigin,
+        cancel: &CancellationToken,
+    ) -> Result<(), EngineError> {
         let verified = verify::<T>(copy, cancel);
         if let (Err(EngineError::Damaged(error)), CopyOrigin::ThisNode) = (&verified, origin) {
             self.database.load().tables.note_damage(error);
@@ -82,11 +91,21 @@ impl<T: Tables> Replica for DurableEngine<T> {
     fn install(&self, copy: &Path) -> Result<(), EngineError> {
         let (context, old) = (&self.context, self.database.load_full());
         let directory = &context.directory;
-        let next = directory.take_over(copy).map_err(|error| EngineError::Write(error.to_string()))?;
-        let opened = T::open(&next, directory, &context.config, Some(&old.tables)).map_err(|error| EngineError::Damaged(error.to_string()));
-        let (tip, tables) = opened.and_then(|tables| Ok((stored_tip(&tables)?, tables))).inspect_err(|_| directory.discard(&next))?;
+        let next =
+            directory.take_over(copy).map_err(|error| EngineError::Write(error.to_string()))?;
+        let opened = T::open(&next, directory, &context.config, Some(&old.tables))
+            .map_err(|error| EngineError::Damaged(error.to_string()));
+        let (tip, tables) = opened
+            .and_then(|tables| Ok((stored_tip(&tables)?, tables)))
+            .inspect_err(|_| directory.discard(&next))?;
         directory.switch_to(&next).map_err(|error| EngineError::Write(error.to_string()))?;
-        self.database.store(Arc::new(Database::new(tables, next, tip, Arc::clone(&old.log), context)));
+        self.database.store(Arc::new(Database::new(
+            tables,
+            next,
+            tip,
+            Arc::clone(&old.log),
+            context,
+        )));
         old.remove_when_dropped();
         Ok(())
     }

@@ -13,7 +13,10 @@ use crate::{
     tables::Tables,
 };
 
-pub(super) fn start<T: Tables>(tables: T, context: &EngineContext) -> Result<Database<T>, OpenError> {
+pub(super) fn start<T: Tables>(
+    tables: T,
+    context: &EngineContext,
+) -> Result<Database<T>, OpenError> {
     let directory = &context.directory;
     let (root, path) = (directory.root(), directory.current());
     let marked = Marked::read(root, directory.identity(), &path);
@@ -21,14 +24,20 @@ pub(super) fn start<T: Tables>(tables: T, context: &EngineContext) -> Result<Dat
         && !directory.is_new()
         && format_1_mark::acknowledged(&path, directory.identity()).is_none()
     {
-        tracing::warn!(reason, "no mark says how far acknowledged writes go, so it can't be told whether any are missing");
+        tracing::warn!(
+            reason,
+            "no mark says how far acknowledged writes go, so it can't be told whether any are missing"
+        );
     }
     let (marked, accepts_loss) = (marked.ok(), mark::accepts_loss(root));
     let RecoveredDatabase { database, log, was_cut } = recover(tables, context, marked.as_ref())?;
     if database.tables.damage().is_some() {
         return Ok(database);
     }
-    let unusable = |error: std::io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
+    let unusable = |error: std::io::Error| OpenError::Unusable {
+        path: root.to_owned(),
+        reason: error.to_string(),
+    };
     // What crashes left is removed once the data were found sound.
     directory.opened().map_err(unusable)?;
     let reached = database.reached();
@@ -41,13 +50,16 @@ pub(super) fn start<T: Tables>(tables: T, context: &EngineContext) -> Result<Dat
         );
     }
     let floor = directory.lineage().revision_floor;
-    let is_restored = directory.restored_at().is_some_and(|at| (at.0 > 0 || floor.is_some()) && at == reached.position.revision);
+    let is_restored = directory
+        .restored_at()
+        .is_some_and(|at| (at.0 > 0 || floor.is_some()) && at == reached.position.revision);
     let skipped = match lost {
         Some(lost) => Some((lost, RESTORED_REVISIONS_SKIPPED)),
         // The mark may be older than what was lost.
-        None if accepts_loss || is_restored => {
-            Some((Position { revision: floor.unwrap_or_default(), ..Position::default() }, RESTORED_REVISIONS_SKIPPED))
-        }
+        None if accepts_loss || is_restored => Some((
+            Position { revision: floor.unwrap_or_default(), ..Position::default() },
+            RESTORED_REVISIONS_SKIPPED,
+        )),
         // What looks like a write that was cut off may have been acknowledged, and damaged since.
         None => was_cut.then_some((Position::default(), CUT_REVISIONS_SKIPPED)),
     };

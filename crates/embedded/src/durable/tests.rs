@@ -16,13 +16,15 @@ use crate::{replica::Replica as _, rocksdb::RocksEngine};
 #[test]
 fn what_health_asks_for_does_not_wait_for_a_sync() {
     let dir = tempfile::TempDir::new().expect("a directory");
-    let engine = Arc::new(RocksEngine::open(&EmbeddedConfig::new(dir.path())).expect("a new store"));
+    let engine =
+        Arc::new(RocksEngine::open(&EmbeddedConfig::new(dir.path())).expect("a new store"));
     let database = engine.database.load_full();
     let (reply, answer) = channel();
     let asked = Arc::clone(&engine);
     let ask = move || {
         let feed = asked.change_feed().map(|feed| feed.end());
-        let answers = (asked.disk(), asked.room(), asked.refusal(), asked.position(), asked.stats(), feed);
+        let answers =
+            (asked.disk(), asked.room(), asked.refusal(), asked.position(), asked.stats(), feed);
         reply.send(answers.0.is_some()).expect("somebody waits");
     };
     let (mut ask, mut answered, mut asking) = (Some(ask), None, None);
@@ -54,7 +56,10 @@ fn a_copy_has_all_that_was_applied_before_also_beside_another_one() {
                     let copy = dir.join(format!("copy-{thread}-{copy}"));
                     engine.checkpoint(&copy).expect("a copy");
                     let (found, _) = engine.look_into(&copy, "").expect("a whole copy");
-                    assert!(found.number >= applied.number, "it ends at {found:?}, and {applied:?} was there");
+                    assert!(
+                        found.number >= applied.number,
+                        "it ends at {found:?}, and {applied:?} was there"
+                    );
                 }
             });
         }

@@ -14,15 +14,24 @@ const MEMORY_MB: u64 = 32;
 ///
 /// # Errors
 /// [`EngineError::Damaged`] for wrong bytes; [`EngineError::Read`] where it can't be read, or is cancelled.
-pub(super) fn verify<T: Tables>(path: &Path, cancel: &CancellationToken) -> Result<(), EngineError> {
+pub(super) fn verify<T: Tables>(
+    path: &Path,
+    cancel: &CancellationToken,
+) -> Result<(), EngineError> {
     let tables = T::open_read_only(path, MEMORY_MB).map_err(|error| match error {
         OpenError::Damaged(what) => EngineError::Damaged(what),
         error => EngineError::Read(error.to_string()),
     })?;
     let visit = |_: &[u8], _: &[u8]| {
-        if cancel.is_cancelled() { Err(EngineError::Read("the check was cancelled".into())) } else { Ok(ControlFlow::<()>::Continue(())) }
+        if cancel.is_cancelled() {
+            Err(EngineError::Read("the check was cancelled".into()))
+        } else {
+            Ok(ControlFlow::<()>::Continue(()))
+        }
     };
     [Table::Entries, Table::Values, Table::Expiry, Table::Requests, Table::Meta]
         .into_iter()
-        .try_for_each(|table| tables.scan(table, Span::default(), None, ReadMode::Uncached, visit).map(drop))
+        .try_for_each(|table| {
+            tables.scan(table, Span::default(), None, ReadMode::Uncached, visit).map(drop)
+        })
 }

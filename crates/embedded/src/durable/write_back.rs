@@ -53,7 +53,9 @@ impl<T: Tables> Database<T> {
 
     /// The same without a wait for a full disk. `false` where the tables still lack something.
     pub(crate) fn try_write_back(&self) -> bool {
-        self.tables.damage().is_none() && self.full_disk.blocks().is_none() && self.write_back(WhenFull::Fail).is_ok()
+        self.tables.damage().is_none()
+            && self.full_disk.blocks().is_none()
+            && self.write_back(WhenFull::Fail).is_ok()
     }
 
     /// Has the thread write what waits, and lets it get on where it is behind.
@@ -66,12 +68,18 @@ impl<T: Tables> Database<T> {
         Ok(())
     }
 
-    fn write_next(&self, when_full: WhenFull, choose: fn(&mut DirtyQueue) -> Option<Arc<WriteSet>>) -> Result<(), EngineError> {
+    fn write_next(
+        &self,
+        when_full: WhenFull,
+        choose: fn(&mut DirtyQueue) -> Option<Arc<WriteSet>>,
+    ) -> Result<(), EngineError> {
         let turn = match when_full {
             WhenFull::Wait => Some(self.writing_back.lock()),
             WhenFull::Fail => self.writing_back.try_lock_for(TURN_MAX),
         };
-        let Some(_turn) = turn else { return Err(EngineError::NoSpace("earlier writes still wait to be applied".into())) };
+        let Some(_turn) = turn else {
+            return Err(EngineError::NoSpace("earlier writes still wait to be applied".into()));
+        };
         let Some(dirty) = choose(&mut self.dirty.lock()) else { return Ok(()) };
         self.put_dirty(&dirty, when_full)?;
         if let Some(tip) = dirty.tip {
@@ -98,7 +106,10 @@ impl<T: Tables> Database<T> {
             if !waits {
                 waits = true;
                 self.make_room();
-                tracing::error!(reason, "a write is in the log, and waits for room on the disk; until it is applied, others are refused");
+                tracing::error!(
+                    reason,
+                    "a write is in the log, and waits for room on the disk; until it is applied, others are refused"
+                );
             }
             if !self.full_disk.wait(&reason) || self.is_stuck() {
                 return Err(EngineError::NoSpace(format!("{reason}; the next start applies it")));
@@ -107,7 +118,10 @@ impl<T: Tables> Database<T> {
     }
 
     /// A snapshot of all that was applied, and what the tables lack of it where they take no writes.
-    pub(crate) fn snapshot(&self, tier: ReadTier) -> Result<(T::Snapshot<'_>, Overlay), EngineError> {
+    pub(crate) fn snapshot(
+        &self,
+        tier: ReadTier,
+    ) -> Result<(T::Snapshot<'_>, Overlay), EngineError> {
         *self.page_at.lock() = Some(Instant::now());
         if self.written.load(Ordering::Acquire) >= self.tip().record.number {
             return Ok((self.tables.snapshot(), Overlay::new()));
@@ -134,7 +148,10 @@ pub(crate) struct WriteBack {
 }
 
 impl WriteBack {
-    pub(crate) fn start<T: Tables>(database: &Arc<ArcSwap<Database<T>>>, signal: &Arc<Signal>) -> std::io::Result<Self> {
+    pub(crate) fn start<T: Tables>(
+        database: &Arc<ArcSwap<Database<T>>>,
+        signal: &Arc<Signal>,
+    ) -> std::io::Result<Self> {
         let (database, heard) = (Arc::clone(database), Arc::clone(signal));
         let work = move || {
             // Requests come first. Where it falls behind, writers lend a hand.

@@ -1,7 +1,9 @@
 //! The expiry sweeper's work step by step, on a machine whose clock is set by the test.
 
 use kvstore_storage::MemoryPlan;
-use kvstore_types::{Item, Key, KeyRange, Mutation, Outcome, Projection, RangeQuery, Timestamp, Ttl, WriteBatch};
+use kvstore_types::{
+    Item, Key, KeyRange, Mutation, Outcome, Projection, RangeQuery, Timestamp, Ttl, WriteBatch,
+};
 
 use super::*;
 use crate::{
@@ -25,10 +27,13 @@ struct House<E> {
 
 impl<E: Engine> House<E> {
     fn open(engine: &Arc<E>, machine: &Arc<Machine>) -> Self {
-        let (time, discipline) = StoreTime::start(&**engine, machine.clone()).expect("what is known of the clock");
+        let (time, discipline) =
+            StoreTime::start(&**engine, machine.clone()).expect("what is known of the clock");
         let time = Arc::new(time);
-        let committer = Arc::new(Committer::start(Arc::clone(engine), Arc::clone(&time)).expect("a thread"));
-        let keeper = SweeperThread::new(engine, &committer, &time, Some(discipline), Arc::default());
+        let committer =
+            Arc::new(Committer::start(Arc::clone(engine), Arc::clone(&time)).expect("a thread"));
+        let keeper =
+            SweeperThread::new(engine, &committer, &time, Some(discipline), Arc::default());
         Self { engine: Arc::clone(engine), time, committer, keeper }
     }
 
@@ -39,13 +44,17 @@ impl<E: Engine> House<E> {
             condition: None,
         };
         let batch = Arc::new(WriteBatch::new(keys.map(item).collect(), None).expect("a batch"));
-        let outcome = self.committer.submit(Proposal { batch, headers: None }).await.expect("a write");
+        let outcome =
+            self.committer.submit(Proposal { batch, headers: None }).await.expect("a write");
         assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
     }
 
     fn shows(&self, key: &str) -> bool {
         let key = Key::new(key).expect("a key");
-        self.engine.get(&key, Projection::Header, self.time.now(), ReadTier::Disk).expect("a read").is_some()
+        self.engine
+            .get(&key, Projection::Header, self.time.now(), ReadTier::Disk)
+            .expect("a read")
+            .is_some()
     }
 
     fn keep(&mut self) {
@@ -54,7 +63,10 @@ impl<E: Engine> House<E> {
 
     /// Entries that can expire and are stored still.
     fn stored(&self) -> usize {
-        self.engine.due(None, START.plus_seconds(1_000_000_000), usize::MAX).expect("the index").len()
+        self.engine
+            .due(None, START.plus_seconds(1_000_000_000), usize::MAX)
+            .expect("the index")
+            .len()
     }
 }
 
@@ -117,7 +129,11 @@ async fn a_store_that_was_off_for_a_day_removes_what_expired_after_an_hour() {
 }
 
 fn rocks(dir: &std::path::Path) -> Arc<RocksEngine> {
-    let config = EmbeddedConfig { memory: MemoryPlan::from_mb(64), free_space_floor_bytes: 0, ..EmbeddedConfig::new(dir) };
+    let config = EmbeddedConfig {
+        memory: MemoryPlan::from_mb(64),
+        free_space_floor_bytes: 0,
+        ..EmbeddedConfig::new(dir)
+    };
     Arc::new(RocksEngine::open(&config).expect("a new store"))
 }
 
@@ -132,7 +148,11 @@ async fn expired_entries_go_faster_than_they_can_come() {
         house.put((0..AT_ONCE).map(|number| format!("{round}-{number}")), 1).await;
         machine.pass(2);
         house.keeper.reclaim().expect("the store is there").expect("a turn");
-        assert_eq!(house.stored(), 0, "one turn in round {round} removes what came since the turn before");
+        assert_eq!(
+            house.stored(),
+            0,
+            "one turn in round {round} removes what came since the turn before"
+        );
     }
 }
 
@@ -148,7 +168,12 @@ async fn what_was_removed_is_not_gone_through_again() {
     machine.pass(2);
     house.keep();
     assert_eq!(house.stored(), 0);
-    let search = || assert_eq!(engine.due(house.keeper.last.as_ref(), house.time.now(), 1_000).expect("the index"), []);
+    let search = || {
+        assert_eq!(
+            engine.due(house.keeper.last.as_ref(), house.time.now(), 1_000).expect("the index"),
+            []
+        )
+    };
     assert_eq!(deletes_skipped_by(search), 0);
 }
 
@@ -161,12 +186,32 @@ async fn a_page_over_many_expired_entries_is_not_read_by_an_async_worker() {
     house.put((0..2_000).map(|number| format!("a-{number}")), 1).await;
     house.put(one("b"), 1_000).await;
     machine.pass(2);
-    let page =
-        |house: &House<_>, range, tier| engine.read_range(&RangeQuery { limit: 10, ..RangeQuery::of(range) }, house.time.now(), tier);
+    let page = |house: &House<_>, range, tier| {
+        engine.read_range(
+            &RangeQuery { limit: 10, ..RangeQuery::of(range) },
+            house.time.now(),
+            tier,
+        )
+    };
     for state in ["expired", "removed"] {
-        assert!(matches!(page(&house, KeyRange::all(), ReadTier::Memory), Err(EngineError::WouldBlock)), "{state}");
-        assert_eq!(page(&house, KeyRange::all(), ReadTier::Disk).expect("a page").value.entries.len(), 1, "{state}");
-        assert_eq!(page(&house, KeyRange::prefix("b"), ReadTier::Memory).expect("a page").value.entries.len(), 1, "{state}");
+        assert!(
+            matches!(page(&house, KeyRange::all(), ReadTier::Memory), Err(EngineError::WouldBlock)),
+            "{state}"
+        );
+        assert_eq!(
+            page(&house, KeyRange::all(), ReadTier::Disk).expect("a page").value.entries.len(),
+            1,
+            "{state}"
+        );
+        assert_eq!(
+            page(&house, KeyRange::prefix("b"), ReadTier::Memory)
+                .expect("a page")
+                .value
+                .entries
+                .len(),
+            1,
+            "{state}"
+        );
         house.keep();
     }
     assert_eq!(house.stored(), 1);

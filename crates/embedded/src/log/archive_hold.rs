@@ -59,7 +59,8 @@ impl ArchiveHold {
     pub(crate) fn open(config: &EmbeddedConfig) -> Option<Self> {
         let (bytes_max, file) = (config.archive_hold_bytes?, config.data_dir.join(FILE));
         let note = read(&config.data_dir);
-        let after = note.as_ref().and_then(|note| note.archived).map_or(0, |archived| archived.number);
+        let after =
+            note.as_ref().and_then(|note| note.archived).map_or(0, |archived| archived.number);
         let space = Space::new(config.data_dir.clone(), config.free_space_floor_bytes);
         Some(Self { file, note: Mutex::new(note), after: after.into(), bytes_max, space })
     }
@@ -69,7 +70,9 @@ impl ArchiveHold {
     }
 
     pub(crate) fn write(&self, note: Note) -> io::Result<()> {
-        let record = note.archived.map_or("none".into(), |RecordId { number, run }| format!("{number} {run:016x}"));
+        let record = note
+            .archived
+            .map_or("none".into(), |RecordId { number, run }| format!("{number} {run:016x}"));
         let text = format!("{FORMAT}record {record}\nplace {}\n", note.place);
         *self.note.lock() = Some(note);
         write_atomically(&self.file, &text)
@@ -85,8 +88,13 @@ impl ArchiveHold {
 
     /// The last record of a single node's log that may be purged, on a disk that is missing so many bytes.
     pub(crate) fn released(&self, segments: &[ClosedSegment], missing_bytes: u64) -> u64 {
-        let (held, all_bytes) = (self.held(), segments.iter().map(|segment| segment.bytes).sum::<u64>());
-        let room_bytes = self.space.free_bytes().saturating_add(all_bytes).saturating_sub(self.space.floor_bytes());
+        let (held, all_bytes) =
+            (self.held(), segments.iter().map(|segment| segment.bytes).sum::<u64>());
+        let room_bytes = self
+            .space
+            .free_bytes()
+            .saturating_add(all_bytes)
+            .saturating_sub(self.space.floor_bytes());
         let (mut released, mut earlier_bytes) = (held.after, 0);
         for segment in segments {
             let gives_way = earlier_bytes < missing_bytes;
@@ -109,9 +117,15 @@ pub(crate) fn forget(root: &Path) {
 /// The note in a data directory, if there is a readable one.
 pub(crate) fn read(root: &Path) -> Option<Note> {
     let text = fs::read_to_string(root.join(FILE)).ok()?;
-    let (record, place) = text.strip_prefix(FORMAT)?.strip_prefix("record ")?.strip_suffix('\n')?.split_once("\nplace ")?;
+    let (record, place) = text
+        .strip_prefix(FORMAT)?
+        .strip_prefix("record ")?
+        .strip_suffix('\n')?
+        .split_once("\nplace ")?;
     let archived = match record.split_once(' ') {
-        Some((number, run)) => Some(RecordId { number: number.parse().ok()?, run: u64::from_str_radix(run, 16).ok()? }),
+        Some((number, run)) => {
+            Some(RecordId { number: number.parse().ok()?, run: u64::from_str_radix(run, 16).ok()? })
+        }
         None => None,
     };
     Some(Note { place: place.to_owned(), archived })

@@ -78,14 +78,19 @@ pub(crate) struct Waiting {
 impl Waiting {
     /// Waits until there is something for it. After the deadline, or where there will be nothing any more, the place up to which there was
     /// nothing is the error.
-    pub(crate) async fn until(&mut self, deadline: tokio::time::Instant) -> Result<Woken, FeedCursor> {
+    pub(crate) async fn until(
+        &mut self,
+        deadline: tokio::time::Instant,
+    ) -> Result<Woken, FeedCursor> {
         if let Ok(woken) = tokio::time::timeout_at(deadline, &mut self.woken).await {
             // A closed feed wakes no listener, and may still be given records.
             return woken.map_err(|_| self.since);
         }
         // Nobody wakes it while the tail is held.
         let tail = self.feed.tail.read();
-        self.woken.try_recv().map_err(|error| if error == oneshot::error::TryRecvError::Empty { tail.end } else { self.since })
+        self.woken.try_recv().map_err(|error| {
+            if error == oneshot::error::TryRecvError::Empty { tail.end } else { self.since }
+        })
     }
 
     /// What there is for it, once it was woken.
@@ -103,19 +108,40 @@ impl Drop for Waiting {
 
 impl ChangeFeed {
     /// The feed of a write-ahead log whose records are all applied.
-    pub(crate) fn of_wal(identity: &str, database: &Path, log: &WriteAheadLog, budget: Budget) -> Self {
+    pub(crate) fn of_wal(
+        identity: &str,
+        database: &Path,
+        log: &WriteAheadLog,
+        budget: Budget,
+    ) -> Self {
         let (last, LogOffset { segment, offset }) = (log.last(), log.end());
         // An import replaces the database of a store, and with it the history.
         let name = database.file_name().unwrap_or_default().as_encoded_bytes();
         let store = crc32c::crc32c_append(crc32c::crc32c(identity.as_bytes()), name);
-        let end = FeedCursor { store, record: last.number, run: last.run, changes: 0, place: (segment, offset) };
+        let end = FeedCursor {
+            store,
+            record: last.number,
+            run: last.run,
+            changes: 0,
+            place: (segment, offset),
+        };
         Self::new(Arc::new(log.reader()), end, budget)
     }
 
     /// The feed of a history that is applied up to `end`.
     pub fn new(history: Arc<dyn History>, end: FeedCursor, budget: Budget) -> Self {
-        let tail = Tail { end, copied: 0, latest: LatestRecords::new(&budget), waiters: Waiters::default() };
-        Self { budget, history, tail: RwLock::new(tail), opened_at: RecordId { number: end.record, run: end.run } }
+        let tail = Tail {
+            end,
+            copied: 0,
+            latest: LatestRecords::new(&budget),
+            waiters: Waiters::default(),
+        };
+        Self {
+            budget,
+            history,
+            tail: RwLock::new(tail),
+            opened_at: RecordId { number: end.record, run: end.run },
+        }
     }
 
     /// Shows a record, once it is applied.
@@ -123,9 +149,17 @@ impl ChangeFeed {
         // One thread writes, so the end stays where it is meanwhile.
         let (before, is_wanted, record_bytes_max) = {
             let tail = self.tail.read();
-            (tail.end, tail.latest.are_wanted(false) || !tail.waiters.are_none(), tail.latest.record_bytes_max())
+            (
+                tail.end,
+                tail.latest.are_wanted(false) || !tail.waiters.are_none(),
+                tail.latest.record_bytes_max(),
+            )
         };
-        let copy = if is_wanted { Applied::copy(id, before.run, changes, next, record_bytes_max) } else { None };
+        let copy = if is_wanted {
+            Applied::copy(id, before.run, changes, next, record_bytes_max)
+        } else {
+            None
+        };
         let mut tail = self.tail.write();
         tail.end = place_after(before.store, id, next);
         match copy {
@@ -186,29 +220,58 @@ impl ChangeFeed {
             return None;
         }
         let (number, woken) = tail.waiters.add(&query.prefix);
-        Some(Waiting { feed: Arc::clone(self), prefix: query.prefix.clone(), number, since: tail.end, woken })
+        Some(Waiting {
+            feed: Arc::clone(self),
+            prefix: query.prefix.clone(),
+            number,
+            since: tail.end,
+            woken,
+        })
     }
 
     /// CommitRecord after a place. What was found before spares looking for them.
     ///
     /// # Errors
     /// [`EngineError::Purged`] where the place is not in the log any more, or never was; a read failed, or would block.
-    pub fn read(&self, query: &FeedQuery, found: &Found, tier: ReadTier) -> Result<Held<FeedPage>, EngineError> {
-        self.read_until(query, found, tier, Instant::now() + Duration::from_millis(CHANGES_TURN_MS_MAX))
+    pub fn read(
+        &self,
+        query: &FeedQuery,
+        found: &Found,
+        tier: ReadTier,
+    ) -> Result<Held<FeedPage>, EngineError> {
+        self.read_until(
+            query,
+            found,
+            tier,
+            Instant::now() + Duration::from_millis(CHANGES_TURN_MS_MAX),
+        )
     }
 
-    fn read_until(&self, query: &FeedQuery, found: &Found, tier: ReadTier, deadline: Instant) -> Result<Held<FeedPage>, EngineError> {
+    fn read_until(
+        &self,
+        query: &FeedQuery,
+        found: &Found,
+        tier: ReadTier,
+        deadline: Instant,
+    ) -> Result<Held<FeedPage>, EngineError> {
         let (end, copied) = {
             let tail = self.tail.read();
             (tail.end, tail.copied)
         };
-        let is_end = query.after.record == end.record && query.after.run == end.run && query.after.changes == 0;
-        if query.after.store != end.store || query.after.record < copied || !is_end && query.after.record >= end.record {
+        let is_end = query.after.record == end.record
+            && query.after.run == end.run
+            && query.after.changes == 0;
+        if query.after.store != end.store
+            || query.after.record < copied
+            || !is_end && query.after.record >= end.record
+        {
             return Err(EngineError::Purged);
         }
         let mut next = query.after;
         let mut page = Page::new(&*self.history, &self.budget, query, tier);
-        let has_time = |next: &FeedCursor| next.record < query.after.record + CHANGES_TURN_RECORDS_MIN || Instant::now() < deadline;
+        let has_time = |next: &FeedCursor| {
+            next.record < query.after.record + CHANGES_TURN_RECORDS_MIN || Instant::now() < deadline
+        };
         while next.record < end.record && !page.is_full() && has_time(&next) {
             if let Some(skipped_to) = found.skip(&next) {
                 next = skipped_to;
@@ -216,7 +279,9 @@ impl ChangeFeed {
             }
             next = match page.take_record(&next, self.latest(next.record + 1)) {
                 // What was read before is an answer.
-                Err(EngineError::WouldBlock | EngineError::NoRoom) if !page.events.is_empty() => break,
+                Err(EngineError::WouldBlock | EngineError::NoRoom) if !page.events.is_empty() => {
+                    break;
+                }
                 taken => taken?,
             };
         }

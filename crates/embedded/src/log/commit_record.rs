@@ -80,7 +80,9 @@ pub enum RequestChange {
 impl CommitRecord {
     /// When the first of the entries that it puts expires, if one does.
     pub fn first_expiry(&self) -> Option<Timestamp> {
-        let expiry = |change: &KeyChange| if let After::Put(header, _) = &change.after { header.expires_at } else { None };
+        let expiry = |change: &KeyChange| {
+            if let After::Put(header, _) = &change.after { header.expires_at } else { None }
+        };
         self.keys.iter().filter_map(expiry).min()
     }
 

@@ -29,8 +29,18 @@ pub(crate) struct LocalLog {
 }
 
 impl LocalLog {
-    pub(crate) fn new(wal: WriteAheadLog, feed: ChangeFeed, archive: Option<Arc<ArchiveHold>>) -> Self {
-        Self { figures: wal.figures(), wal: Mutex::new(wal), feed: Arc::new(feed), mark: OnceLock::new(), archive }
+    pub(crate) fn new(
+        wal: WriteAheadLog,
+        feed: ChangeFeed,
+        archive: Option<Arc<ArchiveHold>>,
+    ) -> Self {
+        Self {
+            figures: wal.figures(),
+            wal: Mutex::new(wal),
+            feed: Arc::new(feed),
+            mark: OnceLock::new(),
+            archive,
+        }
     }
 
     /// Notes from now on how far acknowledged writes go.
@@ -73,7 +83,10 @@ impl CommitLog for LocalLog {
 
     fn purge(&self, persisted: u64, kept: &ChangesKept, missing_bytes: u64) -> bool {
         let mut wal = self.wal.lock();
-        let released = self.archive.as_ref().map_or(u64::MAX, |hold| hold.released(&wal.closed_segments(), missing_bytes));
+        let released = self
+            .archive
+            .as_ref()
+            .map_or(u64::MAX, |hold| hold.released(&wal.closed_segments(), missing_bytes));
         wal.purge(persisted.min(released), kept, missing_bytes);
         wal.last().number > persisted
     }

@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, convert::Infallible, ops::Bound};
 use bytes::Bytes;
 use kvstore_storage::{Allowance, EngineError, Position};
 use kvstore_types::{
-    Entry, Evaluation, Header, Key, Outcome, Page, Projection, RangeQuery, Timestamp, Value, WriteBatch, evaluate, next_stamp,
+    Entry, Evaluation, Header, Key, Outcome, Page, Projection, RangeQuery, Timestamp, Value,
+    WriteBatch, evaluate, next_stamp,
 };
 
 use super::records::Records;
@@ -20,7 +21,11 @@ pub(super) struct Contents {
 
 impl Contents {
     pub(super) fn headers(&self, batch: &WriteBatch) -> Vec<Option<Header>> {
-        batch.items().iter().map(|item| self.entries.get(&item.key).map(|(header, _)| *header)).collect()
+        batch
+            .items()
+            .iter()
+            .map(|item| self.entries.get(&item.key).map(|(header, _)| *header))
+            .collect()
     }
 
     pub(super) fn apply(&mut self, batch: &WriteBatch, proposed: Timestamp) -> Outcome {
@@ -28,8 +33,13 @@ impl Contents {
         let stamp = next_stamp(self.position.stamp, proposed);
         let current = self.headers(batch);
         let record = batch.idempotency().and_then(|(key, _)| self.records.get(key));
-        let value = |key: &Key| Ok::<_, Infallible>(self.entries.get(key).map(|(_, value)| value.clone()).unwrap_or_default());
-        let Ok(Evaluation { outcome, changes, record }) = evaluate(batch, &current, value, record, revision, stamp);
+        let value = |key: &Key| {
+            Ok::<_, Infallible>(
+                self.entries.get(key).map(|(_, value)| value.clone()).unwrap_or_default(),
+            )
+        };
+        let Ok(Evaluation { outcome, changes, record }) =
+            evaluate(batch, &current, value, record, revision, stamp);
         if changes.is_empty() && record.is_none() {
             return outcome;
         }
@@ -38,7 +48,10 @@ impl Contents {
             match change.after {
                 // Copied: what was sent holds its share of the budget.
                 Some((header, value)) => {
-                    let value = Value::from_stored(Bytes::copy_from_slice(&value.bytes), value.media_type.clone());
+                    let value = Value::from_stored(
+                        Bytes::copy_from_slice(&value.bytes),
+                        value.media_type.clone(),
+                    );
                     self.entries.insert(change.item.key.clone(), (header, value))
                 }
                 None => self.entries.remove(&change.item.key),
@@ -55,14 +68,24 @@ impl Contents {
         header.is_live(now).then(|| shown(key, header, value, projection))
     }
 
-    pub(super) fn read_range(&self, scan: &RangeQuery, now: Timestamp, room: &mut Allowance) -> Result<Page, EngineError> {
+    pub(super) fn read_range(
+        &self,
+        scan: &RangeQuery,
+        now: Timestamp,
+        room: &mut Allowance,
+    ) -> Result<Page, EngineError> {
         let (low, high) = match (&scan.after, scan.reverse) {
             (None, _) => (Bound::Unbounded, Bound::Unbounded),
             (Some(after), false) => (Bound::Excluded(after), Bound::Unbounded),
             (Some(after), true) => (Bound::Unbounded, Bound::Excluded(after)),
         };
-        let span = self.entries.range::<Key, _>((low, high)).filter(|(key, _)| scan.range.contains(key));
-        if scan.reverse { self.page(span.rev(), scan, now, room) } else { self.page(span, scan, now, room) }
+        let span =
+            self.entries.range::<Key, _>((low, high)).filter(|(key, _)| scan.range.contains(key));
+        if scan.reverse {
+            self.page(span.rev(), scan, now, room)
+        } else {
+            self.page(span, scan, now, room)
+        }
     }
 
     /// Examines records in order until the page is full. A full page has a `next` only if another record follows in the range.
@@ -79,7 +102,11 @@ impl Contents {
             let is_shown = header.is_live(now) && scan.selects(key.as_str());
             let entry = is_shown.then(|| shown(key, header, value, scan.projection));
             let is_full = page.entries.len() >= scan.limit || examined >= scan.records_max();
-            if is_full || !entry.as_ref().map_or(Ok(true), |entry| room.take_for_page(key, value_len(entry)))? {
+            if is_full
+                || !entry
+                    .as_ref()
+                    .map_or(Ok(true), |entry| room.take_for_page(key, value_len(entry)))?
+            {
                 page.next = last;
                 break;
             }

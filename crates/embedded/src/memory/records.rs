@@ -50,7 +50,12 @@ impl Records {
 
     /// Removes what no longer counts at this store time, and says how many records that were.
     pub(super) fn remove_ended(&mut self, now: Timestamp) -> usize {
-        let ended: Vec<_> = self.by_key.iter().filter(|(_, record)| !record.is_live(now)).map(|(key, _)| key.clone()).collect();
+        let ended: Vec<_> = self
+            .by_key
+            .iter()
+            .filter(|(_, record)| !record.is_live(now))
+            .map(|(key, _)| key.clone())
+            .collect();
         ended.iter().for_each(|key| self.remove(key));
         ended.len()
     }

@@ -9,7 +9,13 @@ use super::{records::Records, *};
 fn put(key: &str, idempotency: Option<&str>) -> Proposal {
     let mutation = Mutation::Put { value: "value".into(), ttl: None };
     let item = Item { key: Key::new(key).unwrap(), mutation, condition: None };
-    Proposal { batch: Arc::new(WriteBatch::one(item, idempotency.map(|key| IdempotencyKey::new(key).unwrap()))), headers: None }
+    Proposal {
+        batch: Arc::new(WriteBatch::one(
+            item,
+            idempotency.map(|key| IdempotencyKey::new(key).unwrap()),
+        )),
+        headers: None,
+    }
 }
 
 fn apply(engine: &MemoryEngine, proposal: Proposal, at: i64) -> Outcome {
@@ -26,7 +32,8 @@ fn the_oldest_records_go_when_their_sum_is_over_the_limit() {
     let engine = MemoryEngine::default();
     apply(&engine, put("a", Some("first")), 1);
     let bytes_of_one = engine.contents.read().records.bytes();
-    *engine.contents.write() = Contents { records: Records::limited_to(bytes_of_one * 2), ..Contents::default() };
+    *engine.contents.write() =
+        Contents { records: Records::limited_to(bytes_of_one * 2), ..Contents::default() };
     for (at, key) in ["first", "secnd", "third"].into_iter().enumerate() {
         assert!(!is_replay(&apply(&engine, put("a", Some(key)), 10 + at as i64)), "{key} is new");
     }
@@ -43,8 +50,13 @@ fn reclaiming_removes_ended_records_alone() {
     apply(&engine, put("a", Some("old")), 1);
     apply(&engine, put("a", Some("new")), 1_000);
     let before = engine.contents.read().records.bytes();
-    let reclaimed = engine.reclaim(&[], Timestamp::from_micros(day + 1), Timestamp::from_micros(day + 1)).unwrap();
+    let reclaimed = engine
+        .reclaim(&[], Timestamp::from_micros(day + 1), Timestamp::from_micros(day + 1))
+        .unwrap();
     assert_eq!(reclaimed, ReclaimCounts { entries: 0, requests: 1 });
     assert_eq!(engine.contents.read().records.bytes(), before / 2, "one of two equal records went");
-    assert!(is_replay(&apply(&engine, put("a", Some("new")), day + 2)), "the newer record still counts");
+    assert!(
+        is_replay(&apply(&engine, put("a", Some("new")), day + 2)),
+        "the newer record still counts"
+    );
 }

@@ -25,7 +25,9 @@ const PAUSES_MAX: u32 = 1_000;
 pub(crate) fn wait_for_room(buffers: &WriteBufferManager, db: &DB) {
     for _ in 0..PAUSES_MAX {
         // With each write RocksDB looks whether a flush is due. An error is told to the write that follows.
-        if buffers.get_usage() < buffers.get_buffer_size() || db.write_opt(WriteBatch::default(), &unlogged()).is_err() {
+        if buffers.get_usage() < buffers.get_buffer_size()
+            || db.write_opt(WriteBatch::default(), &unlogged()).is_err()
+        {
             return;
         }
         std::thread::sleep(PAUSE);
@@ -62,7 +64,8 @@ impl CompactionDebt {
         if bytes >= LOOK_EVERY_BYTES {
             self.bytes.store(0, Ordering::Relaxed);
             let delay = delay(bytes, tables_at_level_0(db));
-            self.waited_us.fetch_add(u64::try_from(delay.as_micros()).unwrap_or(0), Ordering::Relaxed);
+            self.waited_us
+                .fetch_add(u64::try_from(delay.as_micros()).unwrap_or(0), Ordering::Relaxed);
             std::thread::sleep(delay);
         }
     }
@@ -81,7 +84,9 @@ fn delay(bytes: u64, tables: u64) -> Duration {
 }
 
 fn tables_at_level_0(db: &DB) -> u64 {
-    let of_family = |name: &&str| db.property_value_cf(db.cf_handle(name)?, "rocksdb.num-files-at-level0").ok()??.parse().ok();
+    let of_family = |name: &&str| {
+        db.property_value_cf(db.cf_handle(name)?, "rocksdb.num-files-at-level0").ok()??.parse().ok()
+    };
     FAMILIES.iter().filter_map(of_family).max().unwrap_or(0)
 }
 
@@ -91,9 +96,13 @@ mod tests {
 
     #[test]
     fn the_rate_falls_with_each_table_that_waits_and_no_write_waits_for_long() {
-        let delays = [0, TABLES_MAX, TABLES_MAX + 1, TABLES_MAX + 9, TABLES_MAX + 17].map(|tables| delay(1 << 20, tables).as_millis());
+        let delays = [0, TABLES_MAX, TABLES_MAX + 1, TABLES_MAX + 9, TABLES_MAX + 17]
+            .map(|tables| delay(1 << 20, tables).as_millis());
         assert_eq!(delays, [0, 0, 15, 62, 250]);
         assert_eq!(delay(8 << 20, 1_000_000), DELAY_MAX);
-        assert!(delay(1_000, TABLES_MAX + 17) < Duration::from_millis(1), "small writes make no tables");
+        assert!(
+            delay(1_000, TABLES_MAX + 17) < Duration::from_millis(1),
+            "small writes make no tables"
+        );
     }
 }

@@ -8,8 +8,13 @@ use rocksdb::Error;
 use super::errors::full_disk;
 
 /// Errors of the system that pass and tell nothing of the data, beside those of a full disk.
-const PASSING: [&str; 5] =
-    ["Too many open files", "Cannot allocate memory", "Read-only file system", "File too large", "Permission denied"];
+const PASSING: [&str; 5] = [
+    "Too many open files",
+    "Cannot allocate memory",
+    "Read-only file system",
+    "File too large",
+    "Permission denied",
+];
 
 /// What was found damaged, once something was: from then on nothing is written.
 #[derive(Default)]
@@ -24,16 +29,22 @@ impl Damage {
     /// Notes what RocksDB found damaged, and logs it.
     pub(crate) fn note(&self, error: &impl Display) {
         let error = error.to_string();
-        let what = table_in(&error).map_or_else(|| "the data".to_owned(), |table| format!("the table {table}"));
+        let what = table_in(&error)
+            .map_or_else(|| "the data".to_owned(), |table| format!("the table {table}"));
         if self.0.set(what).is_ok() {
-            tracing::error!(error, "damage was found in the stored data, which is only read from now on");
+            tracing::error!(
+                error,
+                "damage was found in the stored data, which is only read from now on"
+            );
         }
     }
 
     /// What RocksDB says of a write that it does not take.
     pub(crate) fn write_error(&self, error: &Error) -> EngineError {
         let text = error.to_string();
-        if let Some(reason) = full_disk(&text).or_else(|| PASSING.into_iter().find(|reason| text.contains(reason))) {
+        if let Some(reason) =
+            full_disk(&text).or_else(|| PASSING.into_iter().find(|reason| text.contains(reason)))
+        {
             return EngineError::NoSpace(reason.to_owned());
         }
         self.note(error);
@@ -56,10 +67,17 @@ mod tests {
 
     #[test]
     fn an_error_names_its_table() {
-        let flipped =
-            "Corruption: block checksum mismatch: stored = 1, computed = 2, type = 4  in /data/db-000001/000012.sst offset 0 size 4046";
+        let flipped = "Corruption: block checksum mismatch: stored = 1, computed = 2, type = 4  in /data/db-000001/000012.sst offset 0 size 4046";
         assert_eq!(table_in(flipped), Some("000012.sst"));
-        assert_eq!(table_in("Corruption: checksum mismatch in /data/db-000001/000014.blob"), Some("000014.blob"));
-        assert_eq!(table_in("IO error: While fdatasync: /data/db-000001/MANIFEST-000005: Input/output error"), None);
+        assert_eq!(
+            table_in("Corruption: checksum mismatch in /data/db-000001/000014.blob"),
+            Some("000014.blob")
+        );
+        assert_eq!(
+            table_in(
+                "IO error: While fdatasync: /data/db-000001/MANIFEST-000005: Input/output error"
+            ),
+            None
+        );
     }
 }

@@ -17,7 +17,10 @@ pub(super) const FAMILIES: [&str; 5] = [ENTRIES, VALUES, EXPIRY, REQUESTS, META]
 pub(super) const BLOB_BYTES: &str = "rocksdb.total-blob-file-size";
 
 /// One of five things, in the order of [`FAMILIES`].
-pub(super) const fn of_table<T: Copy>(table: Table, [entries, values, expiry, requests, meta]: [T; 5]) -> T {
+pub(super) const fn of_table<T: Copy>(
+    table: Table,
+    [entries, values, expiry, requests, meta]: [T; 5],
+) -> T {
     match table {
         Table::Entries => entries,
         Table::Values => values,
@@ -28,7 +31,8 @@ pub(super) const fn of_table<T: Copy>(table: Table, [entries, values, expiry, re
 }
 
 pub(super) fn family<'a>(db: &'a DB, name: &'static str) -> Result<&'a ColumnFamily, EngineError> {
-    db.cf_handle(name).ok_or_else(|| EngineError::Damaged(format!("the column family {name} is missing")))
+    db.cf_handle(name)
+        .ok_or_else(|| EngineError::Damaged(format!("the column family {name} is missing")))
 }
 
 pub(super) fn families(db: &DB) -> Result<[&ColumnFamily; 5], EngineError> {
@@ -45,7 +49,9 @@ pub(super) fn flush(db: &DB, waits: bool) -> Result<(), EngineError> {
 
 /// A numeric property of a column family; 0 where RocksDB gives none.
 pub(super) fn property(db: &DB, family: &str, name: &str) -> u64 {
-    db.cf_handle(family).and_then(|family| db.property_int_value_cf(family, name).ok()?).unwrap_or_default()
+    db.cf_handle(family)
+        .and_then(|family| db.property_int_value_cf(family, name).ok()?)
+        .unwrap_or_default()
 }
 
 pub(super) fn property_sum(db: &DB, name: &str) -> u64 {

@@ -9,7 +9,9 @@ use crate::data_dir::open_errors::file_error;
 /// Refuses a directory without a database. RocksDB would make an empty one there, and delete the tables that the empty one does not know.
 pub(super) fn check_is_whole(database: &Path) -> Result<(), OpenError> {
     let refusal = |file: &Path, error: &io::Error| match error.kind() {
-        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => OpenError::Damaged(format!("{} is missing", file.display())),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {
+            OpenError::Damaged(format!("{} is missing", file.display()))
+        }
         io::ErrorKind::PermissionDenied => permissions::refusal(database, file.to_owned()),
         _ => file_error(file.display(), error),
     };
@@ -26,11 +28,18 @@ pub(super) fn holds_data(database: &Path) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(error) => return Err(error),
     };
-    Ok(files.iter().any(|file| file.extension().is_some_and(|extension| extension == "sst" || extension == "blob" || extension == "log")))
+    Ok(files.iter().any(|file| {
+        file.extension().is_some_and(|extension| {
+            extension == "sst" || extension == "blob" || extension == "log"
+        })
+    }))
 }
 
 /// Refuses a database whose files of large values have fewer bytes than `expected` gives. RocksDB opens them only at the first read.
-pub(super) fn check_blob_files(path: &Path, expected: impl FnOnce() -> u64) -> Result<(), OpenError> {
+pub(super) fn check_blob_files(
+    path: &Path,
+    expected: impl FnOnce() -> u64,
+) -> Result<(), OpenError> {
     let unreadable = |error: io::Error| file_error(path.display(), &error);
     let mut found = 0;
     for file in fs::read_dir(path).map_err(unreadable)? {
@@ -45,8 +54,9 @@ pub(super) fn check_blob_files(path: &Path, expected: impl FnOnce() -> u64) -> R
     }
     match expected().saturating_sub(found) {
         0 => Ok(()),
-        missing => {
-            Err(OpenError::Damaged(format!("{missing} bytes of the files with large values (*.blob) are missing in {}", path.display())))
-        }
+        missing => Err(OpenError::Damaged(format!(
+            "{missing} bytes of the files with large values (*.blob) are missing in {}",
+            path.display()
+        ))),
     }
 }

@@ -45,7 +45,10 @@ use crate::{
         commit_record::request_bytes,
         wal::mark::{self, ACCEPT},
     },
-    tables::layout::{POSITION, Placement, QUEUE, Record, Tip, encode_expiry, expiry_key, parse_queue_key, record_key},
+    tables::layout::{
+        POSITION, Placement, QUEUE, Record, Tip, encode_expiry, expiry_key, parse_queue_key,
+        record_key,
+    },
 };
 
 const BATCH_BYTES: usize = 1 << 20;
@@ -68,14 +71,20 @@ pub(crate) struct TornTail {
 /// Compares the log and the mark of a database with the last sequence number that was recovered.
 pub(crate) fn look(database: &Path, store: &str, recovered: u64) -> io::Result<LogRemainder> {
     let mut found = LogRemainder::default();
-    if let Some(acknowledged) = format_1_mark::acknowledged(database, store).filter(|acknowledged| *acknowledged > recovered) {
-        found.missing = Some(format!("writes up to number {acknowledged} were acknowledged, and the data end at number {recovered}"));
+    if let Some(acknowledged) = format_1_mark::acknowledged(database, store)
+        .filter(|acknowledged| *acknowledged > recovered)
+    {
+        found.missing = Some(format!(
+            "writes up to number {acknowledged} were acknowledged, and the data end at number {recovered}"
+        ));
     }
     for file in log::files(database)? {
         let log::Contents { last, end, written_until } = log::read(&file, recovered)?;
         if last > recovered {
-            let damaged =
-                format!("{} has whole records up to number {last}, and the log is damaged after number {recovered}", file.display());
+            let damaged = format!(
+                "{} has whole records up to number {last}, and the log is damaged after number {recovered}",
+                file.display()
+            );
             found.missing.get_or_insert(damaged);
         }
         if written_until > end {
@@ -86,10 +95,15 @@ pub(crate) fn look(database: &Path, store: &str, recovered: u64) -> io::Result<L
 }
 
 /// Checks the log of a database before RocksDB replays and drops it, if it has one. After that, earlier versions refuse the directory.
-pub(crate) fn prepare(database: &Path, directory: &DataDirectory, resources: &Resources) -> Result<(), OpenError> {
+pub(crate) fn prepare(
+    database: &Path,
+    directory: &DataDirectory,
+    resources: &Resources,
+) -> Result<(), OpenError> {
     let root = directory.root();
     let accepts_loss = mark::accepts_loss(root);
-    let unusable = |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
+    let unusable =
+        |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
     let identity = fs::read_to_string(root.join("IDENTITY")).map_err(unusable)?;
     let raised = raised(&identity);
     let files = log::files(database).map_err(unusable)?;
@@ -119,13 +133,30 @@ pub(crate) fn prepare(database: &Path, directory: &DataDirectory, resources: &Re
 
 /// An identity with the present format.
 fn raised(identity: &str) -> String {
-    let is_of_format_1 = |line: &str| line.strip_prefix("kvstore format ").is_some_and(|format| format.trim() == "1");
-    let raise = |line| if is_of_format_1(line) { format!("kvstore format {DATA_FORMAT}\n") } else { format!("{line}\n") };
-    if identity.lines().any(is_of_format_1) { identity.lines().map(raise).collect() } else { identity.to_owned() }
+    let is_of_format_1 = |line: &str| {
+        line.strip_prefix("kvstore format ").is_some_and(|format| format.trim() == "1")
+    };
+    let raise = |line| {
+        if is_of_format_1(line) {
+            format!("kvstore format {DATA_FORMAT}\n")
+        } else {
+            format!("{line}\n")
+        }
+    };
+    if identity.lines().any(is_of_format_1) {
+        identity.lines().map(raise).collect()
+    } else {
+        identity.to_owned()
+    }
 }
 
 /// Refuses a database where acknowledged writes are missing. Gives what a replay leaves out.
-fn check(database: &Path, directory: &DataDirectory, resources: &Resources, files: Vec<PathBuf>) -> Result<Vec<TornTail>, OpenError> {
+fn check(
+    database: &Path,
+    directory: &DataDirectory,
+    resources: &Resources,
+    files: Vec<PathBuf>,
+) -> Result<Vec<TornTail>, OpenError> {
     let refusal = |what: &str| {
         Err(OpenError::Incomplete(format!(
             "acknowledged writes are missing from {}: {what}. Nothing was changed. If its *.log files were deleted, emptied or replaced, put \
@@ -134,17 +165,27 @@ fn check(database: &Path, directory: &DataDirectory, resources: &Resources, file
             directory.root().join(ACCEPT).display()
         )))
     };
-    let recovered = match DB::open_cf_descriptors_read_only(&resources.options, database, resources.families(), false) {
+    let recovered = match DB::open_cf_descriptors_read_only(
+        &resources.options,
+        database,
+        resources.families(),
+        false,
+    ) {
         Ok(db) => db.latest_sequence_number(),
         // What it recovers can't be told. The data will only be read.
-        Err(error) if error.kind() == ErrorKind::Corruption && table_in(error.as_ref()).is_some() => {
+        Err(error)
+            if error.kind() == ErrorKind::Corruption && table_in(error.as_ref()).is_some() =>
+        {
             return Ok(files.into_iter().map(|file| TornTail { file, from: 0 }).collect());
         }
         // RocksDB notes which log files it needs, and how long they are.
-        Err(error) if error.kind() == ErrorKind::Corruption && error.as_ref().contains("WAL") => return refusal(error.as_ref()),
+        Err(error) if error.kind() == ErrorKind::Corruption && error.as_ref().contains("WAL") => {
+            return refusal(error.as_ref());
+        }
         Err(error) => return Err(open_error(error)),
     };
-    let unreadable = |error: io::Error| file_error(format_args!("the log in {}", database.display()), &error);
+    let unreadable =
+        |error: io::Error| file_error(format_args!("the log in {}", database.display()), &error);
     let found = look(database, directory.identity(), recovered).map_err(unreadable)?;
     found.missing.map_or(Ok(found.torn), |missing| refusal(&missing))
 }
@@ -183,11 +224,20 @@ fn keep(file: &Path, from: u64, to: &Path) -> io::Result<PathBuf> {
 
 /// Whether a database has format 1.
 pub(crate) fn is_stored(db: &DB) -> Result<bool, EngineError> {
-    Ok(db.get_cf(family(db, META)?, POSITION).map_err(read_error)?.is_some_and(|position| Tip::is_of_format_1(&position)))
+    Ok(db
+        .get_cf(family(db, META)?, POSITION)
+        .map_err(read_error)?
+        .is_some_and(|position| Tip::is_of_format_1(&position)))
 }
 
 /// Brings a database to format 2. One that has it already is left as it is, and so is one with a damaged table: its data are only read.
-pub(crate) fn convert(db: &DB, path: &Path, directory: &DataDirectory, resources: &Resources, damage: &Damage) -> Result<(), OpenError> {
+pub(crate) fn convert(
+    db: &DB,
+    path: &Path,
+    directory: &DataDirectory,
+    resources: &Resources,
+    damage: &Damage,
+) -> Result<(), OpenError> {
     // A position that can't be read is an error of whoever needs it next.
     if damage.found().is_some() || !is_stored(db).unwrap_or_default() {
         return Ok(());
@@ -208,7 +258,9 @@ struct Migration<'a> {
 
 impl Migration<'_> {
     fn run(&self, is_cut: bool) -> Result<(), EngineError> {
-        let mut tip = decode_tip(self.db.get_cf(family(self.db, META)?, POSITION).map_err(read_error)?.as_deref())?;
+        let mut tip = decode_tip(
+            self.db.get_cf(family(self.db, META)?, POSITION).map_err(read_error)?.as_deref(),
+        )?;
         tracing::info!(
             last_revision = tip.position.revision.0,
             "the data have format 1 and are converted to format {DATA_FORMAT}; the only way back is a backup from before"
@@ -217,7 +269,8 @@ impl Migration<'_> {
         tip.request_bytes = self.requests()?;
         if is_cut {
             // The revisions of writes that are missing must not be given again.
-            tip.position.revision.0 = tip.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
+            tip.position.revision.0 =
+                tip.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
         }
         let mut write = WriteBatch::default();
         write.put_cf(family(self.db, META)?, POSITION, tip.encode());
@@ -238,8 +291,13 @@ impl Migration<'_> {
             let (key, stored) = entry?;
             let header = Record::decode(&stored)?.header;
             if let Some(at) = header.expires_at {
-                let key = Key::from_bytes(&key).map_err(|error| EngineError::Damaged(error.to_string()))?;
-                write.put_cf(expiry, expiry_key(&key, header.revision, at), encode_expiry(Placement::of(header.value_len)));
+                let key = Key::from_bytes(&key)
+                    .map_err(|error| EngineError::Damaged(error.to_string()))?;
+                write.put_cf(
+                    expiry,
+                    expiry_key(&key, header.revision, at),
+                    encode_expiry(Placement::of(header.value_len)),
+                );
                 self.put_if_large(&mut write)?;
             }
         }
@@ -254,7 +312,11 @@ impl Migration<'_> {
             let (queued, _) = queued?;
             let damaged = || EngineError::Damaged("the queue of idempotency records".into());
             let (stamp, key) = queued.get(1..).and_then(parse_queue_key).ok_or_else(damaged)?;
-            match self.db.get_cf(requests, record_key(key)).map_err(|error| self.read_error(error))? {
+            match self
+                .db
+                .get_cf(requests, record_key(key))
+                .map_err(|error| self.read_error(error))?
+            {
                 Some(stored) if IdempotencyRecord::decode(&stored)?.stamp == stamp => {
                     let taken = request_bytes(key, stored.len());
                     bytes += u64::from(taken);

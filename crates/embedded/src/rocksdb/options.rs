@@ -7,8 +7,8 @@ use std::path::Path;
 
 use kvstore_storage::MemoryPlan;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, Env, LogLevel, LruCacheOptions, Options,
-    WriteBufferManager, WriteOptions, statistics::StatsLevel,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, Env,
+    LogLevel, LruCacheOptions, Options, WriteBufferManager, WriteOptions, statistics::StatsLevel,
 };
 use rustix::fs::{Mode, OFlags};
 
@@ -53,9 +53,13 @@ pub(crate) struct TableFiles {
 
 impl TableFiles {
     pub(super) fn of(root: &Path) -> Self {
-        let are_direct = rustix::fs::open(root.join("LOCK"), OFlags::RDWR | OFlags::DIRECT, Mode::empty()).is_ok();
+        let are_direct =
+            rustix::fs::open(root.join("LOCK"), OFlags::RDWR | OFlags::DIRECT, Mode::empty())
+                .is_ok();
         if !are_direct {
-            tracing::warn!("the file system takes no direct writes (O_DIRECT): writes wait longer while tables are compacted");
+            tracing::warn!(
+                "the file system takes no direct writes (O_DIRECT): writes wait longer while tables are compacted"
+            );
         }
         Self { are_direct, keep_preallocated: keeps_preallocated(root) }
     }
@@ -69,7 +73,11 @@ impl Resources {
         env.lower_thread_pool_cpu_priority();
         let cache = block_cache(plan.block_cache);
         // Not to stall writes by itself: see `backpressure.rs`.
-        let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(bytes(plan.write_buffers), false, cache.clone());
+        let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
+            bytes(plan.write_buffers),
+            false,
+            cache.clone(),
+        );
         let family = Options::default().get_options_from_string(INSERT_HINT)?;
         let mut options = Options::default();
         if files.keep_preallocated {
@@ -141,7 +149,11 @@ impl Resources {
         options.set_bottommost_compression_type(DBCompressionType::Zstd);
         // Four buffers of the main family fill the write buffers' share.
         let buffer = (self.plan.write_buffers / 4).clamp(4 << 20, 64 << 20);
-        options.set_write_buffer_size(bytes(if name == ENTRIES { buffer } else { buffer.min(16 << 20) }));
+        options.set_write_buffer_size(bytes(if name == ENTRIES {
+            buffer
+        } else {
+            buffer.min(16 << 20)
+        }));
         // Writes go on into another buffer while some are being flushed. Their manager bounds the memory of all.
         options.set_max_write_buffer_number(6);
         // With few threads for compaction, tables wait at level 0 for a while. `backpressure.rs` holds writers back for that: RocksDB has no

@@ -20,10 +20,18 @@ const COUNTED: [(&str, Ticker); 4] = [
     ("engine_flush_bytes_total", Ticker::FlushWriteBytes),
 ];
 
-#[expect(clippy::cast_precision_loss, reason = "gauges are floating point; bytes below 2^53 are exact")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "gauges are floating point; bytes below 2^53 are exact"
+)]
 pub(super) fn collect(db: &DB, resources: &Resources, held_back_us: u64) -> EngineStats {
-    let mut stats: EngineStats = SUMMED.iter().map(|(name, property)| (*name, property_sum(db, property) as f64)).collect();
-    stats.extend(COUNTED.iter().map(|(name, ticker)| (*name, resources.options.get_ticker_count(*ticker) as f64)));
+    let mut stats: EngineStats =
+        SUMMED.iter().map(|(name, property)| (*name, property_sum(db, property) as f64)).collect();
+    stats.extend(
+        COUNTED
+            .iter()
+            .map(|(name, ticker)| (*name, resources.options.get_ticker_count(*ticker) as f64)),
+    );
     let whole = |property: &str| db.property_int_value(property).ok().flatten().unwrap_or(0) as f64;
     let stalled_us = resources.options.get_ticker_count(Ticker::StallMicros) + held_back_us;
     stats.extend([

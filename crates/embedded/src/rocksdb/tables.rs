@@ -3,13 +3,19 @@
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 
 use kvstore_storage::{EngineError, MemoryPlan, OpenError};
-use rocksdb::{DB, DBPinnableSlice, Error, ErrorKind, ReadOptions, ReadTier, Snapshot, WriteBatch, checkpoint::Checkpoint};
+use rocksdb::{
+    DB, DBPinnableSlice, Error, ErrorKind, ReadOptions, ReadTier, Snapshot, WriteBatch,
+    checkpoint::Checkpoint,
+};
 
 use super::{
     backpressure::{self, CompactionDebt},
     damage::{Damage, table_in},
     errors::{is_damage, open_error, read_error, write_error},
-    families::{self, BLOB_BYTES, ENTRIES, FAMILIES, VALUES, families, family, of_table, property, property_sum},
+    families::{
+        self, BLOB_BYTES, ENTRIES, FAMILIES, VALUES, families, family, of_table, property,
+        property_sum,
+    },
     files::{check_blob_files, check_is_whole, holds_data},
     format_1,
     options::{Resources, TableFiles, unlogged},
@@ -50,13 +56,24 @@ impl Tables for RocksTables {
     type Snapshot<'a> = Snapshot<'a>;
     type Value<'a> = DBPinnableSlice<'a>;
 
-    fn open(path: &Path, directory: &DataDirectory, config: &EmbeddedConfig, predecessor: Option<&Self>) -> Result<Self, OpenError> {
-        if predecessor.is_some() || !directory.is_new() || holds_data(path).map_err(|error| file_error(path.display(), &error))? {
+    fn open(
+        path: &Path,
+        directory: &DataDirectory,
+        config: &EmbeddedConfig,
+        predecessor: Option<&Self>,
+    ) -> Result<Self, OpenError> {
+        if predecessor.is_some()
+            || !directory.is_new()
+            || holds_data(path).map_err(|error| file_error(path.display(), &error))?
+        {
             check_is_whole(path)?;
         }
         let resources = match predecessor {
             Some(predecessor) => Arc::clone(&predecessor.resources),
-            None => Arc::new(Resources::new(config.memory, TableFiles::of(directory.root())).map_err(open_error)?),
+            None => Arc::new(
+                Resources::new(config.memory, TableFiles::of(directory.root()))
+                    .map_err(open_error)?,
+            ),
         };
         // Clusters and archives came after format 1.
         let may_have_format_1 = directory.owner() == Owner::Node && !directory.is_restoring();
@@ -68,14 +85,35 @@ impl Tables for RocksTables {
         if may_have_format_1 {
             format_1::convert(&db, path, directory, &resources, &damage)?;
         }
-        Ok(Self { db, resources, damage, owner: directory.owner(), compaction_debt: CompactionDebt::default() })
+        Ok(Self {
+            db,
+            resources,
+            damage,
+            owner: directory.owner(),
+            compaction_debt: CompactionDebt::default(),
+        })
     }
 
     fn open_read_only(path: &Path, memory_mb: u64) -> Result<Self, OpenError> {
         check_is_whole(path)?;
-        let resources = Arc::new(Resources::new(MemoryPlan::from_mb(memory_mb), TableFiles::default()).map_err(open_error)?);
-        let db = DB::open_cf_descriptors_read_only(&resources.options, path, resources.families(), false).map_err(open_error)?;
-        Ok(Self { db, resources, damage: Damage::default(), owner: Owner::Node, compaction_debt: CompactionDebt::default() })
+        let resources = Arc::new(
+            Resources::new(MemoryPlan::from_mb(memory_mb), TableFiles::default())
+                .map_err(open_error)?,
+        );
+        let db = DB::open_cf_descriptors_read_only(
+            &resources.options,
+            path,
+            resources.families(),
+            false,
+        )
+        .map_err(open_error)?;
+        Ok(Self {
+            db,
+            resources,
+            damage: Damage::default(),
+            owner: Owner::Node,
+            compaction_debt: CompactionDebt::default(),
+        })
     }
 
     fn snapshot(&self) -> Snapshot<'_> {
@@ -90,7 +128,11 @@ impl Tables for RocksTables {
         mode: ReadMode,
     ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
         self.db
-            .get_pinned_cf_opt(family(&self.db, of_table(table, FAMILIES))?, key, &read_options(snapshot, mode))
+            .get_pinned_cf_opt(
+                family(&self.db, of_table(table, FAMILIES))?,
+                key,
+                &read_options(snapshot, mode),
+            )
             .map_err(|error| self.read_error(error))
     }
 
@@ -111,7 +153,8 @@ impl Tables for RocksTables {
         if let Some(upper) = upper {
             options.set_iterate_upper_bound(upper);
         }
-        let mut cursor = self.db.raw_iterator_cf_opt(family(&self.db, of_table(table, FAMILIES))?, options);
+        let mut cursor =
+            self.db.raw_iterator_cf_opt(family(&self.db, of_table(table, FAMILIES))?, options);
         if reverse {
             cursor.seek_to_last()
         } else {
@@ -128,7 +171,8 @@ impl Tables for RocksTables {
     }
 
     fn write(&self, changes: &WriteSet) -> Result<(), EngineError> {
-        let (families, mut batch) = (families(&self.db)?, WriteBatch::with_capacity_bytes(changes.bytes()));
+        let (families, mut batch) =
+            (families(&self.db)?, WriteBatch::with_capacity_bytes(changes.bytes()));
         changes.for_each_row(|table, key, value| match value {
             Some(value) => batch.put_cf(of_table(table, families), key, value),
             None => batch.delete_cf(of_table(table, families), key),
@@ -141,18 +185,27 @@ impl Tables for RocksTables {
         families::flush(&self.db, waits)
     }
 
-    fn get_flushed(&self, table: Table, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
+    fn get_flushed(
+        &self,
+        table: Table,
+        key: &[u8],
+    ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
-        self.db.get_pinned_cf_opt(family(&self.db, of_table(table, FAMILIES))?, key, &options).map_err(|error| self.read_error(error))
+        self.db
+            .get_pinned_cf_opt(family(&self.db, of_table(table, FAMILIES))?, key, &options)
+            .map_err(|error| self.read_error(error))
     }
 
     fn checkpoint(&self, path: &Path) -> Result<(), EngineError> {
-        Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(path)).map_err(write_error)
+        Checkpoint::new(&self.db)
+            .and_then(|checkpoint| checkpoint.create_checkpoint(path))
+            .map_err(write_error)
     }
 
     fn used_bytes(&self) -> u64 {
-        property_sum(&self.db, "rocksdb.total-sst-files-size") + property(&self.db, VALUES, BLOB_BYTES)
+        property_sum(&self.db, "rocksdb.total-sst-files-size")
+            + property(&self.db, VALUES, BLOB_BYTES)
     }
 
     fn wait_for_room(&self) {
@@ -195,7 +248,9 @@ fn read_options(snapshot: Option<&Snapshot<'_>>, mode: ReadMode) -> ReadOptions 
 /// Opens a database; one with a damaged table so that all others can be read.
 fn open_db(path: &Path, resources: &Resources, damage: &Damage) -> Result<DB, OpenError> {
     let db = match DB::open_cf_descriptors(&resources.options, path, resources.families()) {
-        Err(error) if error.kind() == ErrorKind::Corruption && table_in(error.as_ref()).is_some() => {
+        Err(error)
+            if error.kind() == ErrorKind::Corruption && table_in(error.as_ref()).is_some() =>
+        {
             damage.note(&error);
             DB::open_cf_descriptors(&resources.lenient(), path, resources.families())
         }
@@ -205,7 +260,8 @@ fn open_db(path: &Path, resources: &Resources, damage: &Damage) -> Result<DB, Op
     check_blob_files(path, || property(&db, VALUES, BLOB_BYTES))?;
     if let Some(entries) = db.cf_handle(ENTRIES) {
         // Tombstones in memory slow pages down until they are flushed, and compacted away.
-        db.set_options_cf(entries, &[("memtable_op_scan_flush_trigger", "10000")]).map_err(open_error)?;
+        db.set_options_cf(entries, &[("memtable_op_scan_flush_trigger", "10000")])
+            .map_err(open_error)?;
     }
     Ok(db)
 }

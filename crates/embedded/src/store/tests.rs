@@ -27,7 +27,10 @@ impl StalledStore {
     }
 
     /// Begins a write, and returns once the engine has it.
-    async fn begin(&self, batch: &Arc<WriteBatch>) -> tokio::task::JoinHandle<Result<Outcome, StoreError>> {
+    async fn begin(
+        &self,
+        batch: &Arc<WriteBatch>,
+    ) -> tokio::task::JoinHandle<Result<Outcome, StoreError>> {
         let (store, batch) = (Arc::clone(&self.store), Arc::clone(batch));
         let write = tokio::spawn(async move { store.write(batch).await });
         has_begun(&self.begun).await;
@@ -64,9 +67,19 @@ async fn a_write_that_does_not_end_is_told_and_the_store_heals_with_it() {
     let refused = bed.store.write(put()).await.expect_err("others would wait as well");
     assert!(refused.is_not_applied() && refused.is_retryable(), "{refused}");
     bed.store.probe().await.expect("reads go on");
-    assert!(bed.store.read(&key(), Projection::Full, Consistency::Linearizable).await.expect("reads go on").is_none());
+    assert!(
+        bed.store
+            .read(&key(), Projection::Full, Consistency::Linearizable)
+            .await
+            .expect("reads go on")
+            .is_none()
+    );
     drop(disk);
-    timeout(Duration::from_secs(60), stuck).await.expect("it ends").expect("no panic").expect("it was applied");
+    timeout(Duration::from_secs(60), stuck)
+        .await
+        .expect("it ends")
+        .expect("no panic")
+        .expect("it was applied");
     // The answer is there a moment before the committer has put it behind itself.
     let heals = async {
         while bed.store.status().state != StoreState::Ready {
@@ -83,7 +96,8 @@ async fn a_write_that_does_not_end_does_not_keep_a_stop_from_ending() {
     let disk = bed.disk.lock().await;
     let stuck = bed.begin(&put()).await;
     bed.watch();
-    let stopped = timeout(Duration::from_secs(60), bed.store.shutdown()).await.expect("the stop ends");
+    let stopped =
+        timeout(Duration::from_secs(60), bed.store.shutdown()).await.expect("the stop ends");
     assert!(matches!(stopped, Err(StoreError::Unknown(_))), "{stopped:?}");
     stuck.abort();
     drop(bed.store);
@@ -103,8 +117,15 @@ async fn a_write_that_is_given_up_is_freed_while_the_disk_stands_still() {
     drop(waiting);
     assert_eq!(Arc::strong_count(&batch), 1, "nobody waits for it, and the queue still holds it");
     drop(disk);
-    let header: Header = match timeout(Duration::from_secs(60), stuck).await.expect("it ends").expect("no panic").expect("applied") {
-        Outcome::Applied(applied) => applied.items.first().and_then(|item| item.header).expect("a header"),
+    let header: Header = match timeout(Duration::from_secs(60), stuck)
+        .await
+        .expect("it ends")
+        .expect("no panic")
+        .expect("applied")
+    {
+        Outcome::Applied(applied) => {
+            applied.items.first().and_then(|item| item.header).expect("a header")
+        }
         other => panic!("{other:?}"),
     };
     assert_eq!(header.version, 1, "what was given up is not applied");

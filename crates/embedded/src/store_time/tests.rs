@@ -1,7 +1,9 @@
 //! Store time by itself, and between the writes and the reads of a store whose disk is slow.
 
 use kvstore_storage::{ManualClock, Store};
-use kvstore_types::{Condition, Consistency, Item, Key, Mutation, Outcome, Projection, Ttl, WriteBatch};
+use kvstore_types::{
+    Condition, Consistency, Item, Key, Mutation, Outcome, Projection, Ttl, WriteBatch,
+};
 
 use super::*;
 use crate::{
@@ -32,7 +34,11 @@ fn time_never_goes_back_and_is_past_every_stamp_that_decided_something() {
     clock.set(START);
     assert_eq!(time.begin_group(), START.plus_seconds(2), "a clock that went back");
     time.end_group(START.plus_seconds(3));
-    assert_eq!(time.now(), START.plus_seconds(3).next(), "a group whose stamps ran ahead of the clock");
+    assert_eq!(
+        time.now(),
+        START.plus_seconds(3).next(),
+        "a group whose stamps ran ahead of the clock"
+    );
     time.reached(START.plus_seconds(4));
     assert_eq!(time.now(), START.plus_seconds(4));
 }
@@ -48,12 +54,22 @@ async fn a_lease_that_was_seen_to_end_is_not_renewed() {
     let clock = Arc::new(ManualClock::at(START));
     let engine = SlowDisk::default();
     let (disk, begun) = (engine.disk(), engine.begun());
-    let store: Arc<dyn Store> = Embedded::start(engine, clock.clone(), None).expect("a thread for the committer");
+    let store: Arc<dyn Store> =
+        Embedded::start(engine, clock.clone(), None).expect("a thread for the committer");
     let key = Key::new("lease").expect("a key");
-    let is_held =
-        async |store: &Arc<dyn Store>| store.read(&key, Projection::Header, Consistency::Linearizable).await.expect("a read").is_some();
+    let is_held = async |store: &Arc<dyn Store>| {
+        store
+            .read(&key, Projection::Header, Consistency::Linearizable)
+            .await
+            .expect("a read")
+            .is_some()
+    };
 
-    let Outcome::Applied(taken) = store.write(lease(&key, Condition::Absent)).await.expect("a write") else { panic!("the lease is free") };
+    let Outcome::Applied(taken) =
+        store.write(lease(&key, Condition::Absent)).await.expect("a write")
+    else {
+        panic!("the lease is free")
+    };
     has_begun(&begun).await;
 
     let standing = disk.lock().await;
@@ -66,7 +82,10 @@ async fn a_lease_that_was_seen_to_end_is_not_renewed() {
     let seen_held = is_held(&store).await;
     drop(standing);
     let renewed = matches!(renewal.await.expect("a task").expect("a write"), Outcome::Applied(_));
-    assert!(!renewed || seen_held, "a reader was told that the lease had ended, and then it was renewed");
+    assert!(
+        !renewed || seen_held,
+        "a reader was told that the lease had ended, and then it was renewed"
+    );
     assert!(renewed, "it was renewed in time");
     clock.set(START.plus_seconds(25));
     assert!(!is_held(&store).await, "time goes on once the group is on disk");

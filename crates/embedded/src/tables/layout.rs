@@ -71,7 +71,10 @@ impl<'a> Record<'a> {
         let (bytes, media_type) = (&value.bytes, &value.media_type);
         let placement = Placement::of(header.value_len);
         out.clear();
-        out.extend_from_slice(&[if media_type.is_some() { TYPED_RECORD_FORMAT } else { RECORD_FORMAT }, placement as u8]);
+        out.extend_from_slice(&[
+            if media_type.is_some() { TYPED_RECORD_FORMAT } else { RECORD_FORMAT },
+            placement as u8,
+        ]);
         header.encode(out);
         if let Some(media_type) = media_type {
             // It has at most 255 characters of a byte each.
@@ -97,7 +100,8 @@ impl<'a> Record<'a> {
             RECORD_FORMAT | TYPED_RECORD_FORMAT => Header::decode(&mut rest)?,
             _ => return Err(DecodeError::UnknownFormat(format)),
         };
-        let media_type = if format == TYPED_RECORD_FORMAT { Some(take_media_type(&mut rest)?) } else { None };
+        let media_type =
+            if format == TYPED_RECORD_FORMAT { Some(take_media_type(&mut rest)?) } else { None };
         let inline = match placement {
             0 if rest.len() as u64 == header.value_len => Some(rest),
             0 if (rest.len() as u64) < header.value_len => return Err(DecodeError::Truncated),
@@ -111,7 +115,8 @@ impl<'a> Record<'a> {
 
 fn take_media_type<'a>(rest: &mut &'a [u8]) -> Result<&'a str, DecodeError> {
     let (length, after) = rest.split_first().ok_or(DecodeError::Truncated)?;
-    let (text, after) = after.split_at_checked(usize::from(*length)).ok_or(DecodeError::Truncated)?;
+    let (text, after) =
+        after.split_at_checked(usize::from(*length)).ok_or(DecodeError::Truncated)?;
     *rest = after;
     std::str::from_utf8(text).map_err(|_| DecodeError::OutOfRange)
 }
@@ -172,7 +177,11 @@ pub(crate) fn parse_expiry_key(bytes: &[u8]) -> Result<(Timestamp, Revision, Key
     let (time, rest) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
     let (revision, key) = rest.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
     let key = Key::from_stored(key).map_err(|_| DecodeError::OutOfRange)?;
-    Ok((Timestamp::from_micros(i64::from_be_bytes(*time)), Revision(u64::from_be_bytes(*revision)), key))
+    Ok((
+        Timestamp::from_micros(i64::from_be_bytes(*time)),
+        Revision(u64::from_be_bytes(*revision)),
+        key,
+    ))
 }
 
 /// What the index by expiry tells of an entry.
@@ -217,12 +226,18 @@ impl Tip {
         let bytes = &mut bytes;
         let tip = match bytes.take_u8()? {
             FIRST_POSITION_FORMAT => Self {
-                position: Position { revision: Revision(u64::from_le_bytes(bytes.take_array()?)), stamp: bytes.take_time()? },
+                position: Position {
+                    revision: Revision(u64::from_le_bytes(bytes.take_array()?)),
+                    stamp: bytes.take_time()?,
+                },
                 record: RecordId::default(),
                 request_bytes: u64::from_le_bytes(bytes.take_array()?),
             },
             POSITION_FORMAT => Self {
-                position: Position { revision: Revision(bytes.take_varint()?), stamp: bytes.take_time()? },
+                position: Position {
+                    revision: Revision(bytes.take_varint()?),
+                    stamp: bytes.take_time()?,
+                },
                 record: RecordId { number: bytes.take_varint()?, run: bytes.take_varint()? },
                 request_bytes: bytes.take_varint()?,
             },
@@ -251,11 +266,17 @@ mod tests {
     /// Bytes as they were written once: they must stay readable.
     #[test]
     fn the_first_format_of_records_is_read() {
-        let stored = [1, 0, 3, 0xac, 2, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, b'h', b'i'];
+        let stored = [
+            1, 0, 3, 0xac, 2, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0,
+            0, 2, b'h', b'i',
+        ];
         let mut written = Vec::new();
         Record::encode(&header(2), &"hi".into(), &mut written);
         assert_eq!(written, stored);
-        assert_eq!(Record::decode(&stored), Ok(Record { header: header(2), media_type: None, inline: Some(b"hi") }));
+        assert_eq!(
+            Record::decode(&stored),
+            Ok(Record { header: header(2), media_type: None, inline: Some(b"hi") })
+        );
     }
 
     #[test]
@@ -264,9 +285,15 @@ mod tests {
         let mut written = Vec::new();
         Record::encode(&header(2), &value, &mut written);
         assert!(written.starts_with(&[2, 0]) && written.ends_with(b"\x03a/bhi"), "{written:?}");
-        assert_eq!(Record::decode(&written).map(|record| record.media_type()), Ok(value.media_type.clone()));
+        assert_eq!(
+            Record::decode(&written).map(|record| record.media_type()),
+            Ok(value.media_type.clone())
+        );
         for end in 0..written.len() {
-            assert!(Record::decode(&written[..end]).is_err(), "a record cut to {end} bytes was read");
+            assert!(
+                Record::decode(&written[..end]).is_err(),
+                "a record cut to {end} bytes was read"
+            );
         }
     }
 
@@ -284,7 +311,10 @@ mod tests {
         let mut written = Vec::new();
         Record::encode(&header(2), &"hi".into(), &mut written);
         for end in 0..written.len() {
-            assert!(Record::decode(&written[..end]).is_err(), "a record cut to {end} bytes was read");
+            assert!(
+                Record::decode(&written[..end]).is_err(),
+                "a record cut to {end} bytes was read"
+            );
         }
         written[0] = 9;
         assert_eq!(Record::decode(&written), Err(DecodeError::UnknownFormat(9)));
@@ -295,7 +325,10 @@ mod tests {
     fn the_first_format_of_positions_is_read() {
         let stored = [1, 7, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0];
         let position = Position { revision: Revision(7), stamp: Timestamp::from_micros(8) };
-        assert_eq!(Tip::decode(&stored), Ok(Tip { position, record: RecordId::default(), request_bytes: 9 }));
+        assert_eq!(
+            Tip::decode(&stored),
+            Ok(Tip { position, record: RecordId::default(), request_bytes: 9 })
+        );
         assert_eq!(Tip::decode(&stored[..24]), Err(DecodeError::Truncated));
         assert_eq!(Tip::decode(&[&stored[..], &[0]].concat()), Err(DecodeError::TrailingBytes));
     }
@@ -303,7 +336,8 @@ mod tests {
     #[test]
     fn positions_and_expiry_keys_come_back() {
         let position = Position { revision: Revision(7), stamp: Timestamp::from_micros(8) };
-        let tip = Tip { position, record: RecordId { number: 9, run: u64::MAX }, request_bytes: 10 };
+        let tip =
+            Tip { position, record: RecordId { number: 9, run: u64::MAX }, request_bytes: 10 };
         assert_eq!(Tip::decode(&tip.encode()), Ok(tip));
         let key = Key::new("k").expect("a key");
         let stored = expiry_key(&key, Revision(5), Timestamp::from_micros(6));

@@ -18,7 +18,10 @@ use std::{
 use kvstore_storage::{EngineError, OpenError};
 
 pub use self::layout::Table;
-use crate::{config::EmbeddedConfig, data_dir::data_directory::DataDirectory, engine::EngineStats, write_back::write_set::WriteSet};
+use crate::{
+    config::EmbeddedConfig, data_dir::data_directory::DataDirectory, engine::EngineStats,
+    write_back::write_set::WriteSet,
+};
 
 /// How a read uses the disk and the engine's cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +64,12 @@ pub trait Tables: Sized + Send + Sync + 'static {
     /// missing files are damage. The subfolder `wal/` is not the engine's.
     ///
     /// With a `predecessor`, `path` is a checkpoint that is to replace that database; both are open for a while, and should share caches.
-    fn open(path: &Path, directory: &DataDirectory, config: &EmbeddedConfig, predecessor: Option<&Self>) -> Result<Self, OpenError>;
+    fn open(
+        path: &Path,
+        directory: &DataDirectory,
+        config: &EmbeddedConfig,
+        predecessor: Option<&Self>,
+    ) -> Result<Self, OpenError>;
 
     /// Opens a database or a checkpoint without changing any of its files.
     fn open_read_only(path: &Path, memory_mb: u64) -> Result<Self, OpenError>;
@@ -99,7 +107,8 @@ pub trait Tables: Sized + Send + Sync + 'static {
     fn flush(&self, waits: bool) -> Result<(), EngineError>;
 
     /// Reads a key as a crash at this moment would leave it.
-    fn get_flushed(&self, table: Table, key: &[u8]) -> Result<Option<Self::Value<'_>>, EngineError>;
+    fn get_flushed(&self, table: Table, key: &[u8])
+    -> Result<Option<Self::Value<'_>>, EngineError>;
 
     /// Writes a database with all flushed writes into a new directory, as plain files without subfolders. Fails where `path` exists.
     fn checkpoint(&self, path: &Path) -> Result<(), EngineError>;

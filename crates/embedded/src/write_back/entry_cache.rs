@@ -70,7 +70,8 @@ struct ByteWeighter;
 impl Weighter<Key, Arc<KeyState>> for ByteWeighter {
     fn weight(&self, key: &Key, known: &Arc<KeyState>) -> u64 {
         // Large values leave again at once. They must not drive out all others before.
-        let value = known.entry.as_ref().map_or(0, |cached| cached.value.len().min(VALUE_BYTES_MAX));
+        let value =
+            known.entry.as_ref().map_or(0, |cached| cached.value.len().min(VALUE_BYTES_MAX));
         (key.as_bytes().len() + value) as u64 + ENTRY_OVERHEAD_BYTES
     }
 }
@@ -109,7 +110,13 @@ impl EntryCache {
         Self {
             shown: AtomicU64::new(written.load(Ordering::Acquire)),
             begun: AtomicU64::new(written.load(Ordering::Acquire)),
-            entries: Cache::with(items, capacity_bytes, ByteWeighter, RandomState::default(), PinPolicy(written)),
+            entries: Cache::with(
+                items,
+                capacity_bytes,
+                ByteWeighter,
+                RandomState::default(),
+                PinPolicy(written),
+            ),
             gate: Gate::new(STRIPES),
             hasher: RandomState::default(),
             writing: Mutex::new(()),
@@ -149,9 +156,14 @@ impl EntryCache {
 
     /// Looks keys up, as far as the first one that is not known, or has a value of more than `value_bytes_max`.
     pub(crate) fn find_all(&self, keys: &[&str], value_bytes_max: usize) -> Vec<Arc<KeyState>> {
-        let is_small = |known: &KeyState| known.entry.as_ref().is_none_or(|cached| cached.value.len() <= value_bytes_max);
-        let find =
-            |key: &&str| self.entries.get(*key).filter(|known| known.record <= self.shown.load(Ordering::Acquire) && is_small(known));
+        let is_small = |known: &KeyState| {
+            known.entry.as_ref().is_none_or(|cached| cached.value.len() <= value_bytes_max)
+        };
+        let find = |key: &&str| {
+            self.entries.get(*key).filter(|known| {
+                known.record <= self.shown.load(Ordering::Acquire) && is_small(known)
+            })
+        };
         let mut found = Vec::with_capacity(keys.len());
         found.extend(keys.iter().map_while(find));
         self.hits.increment(found.len() as u64);
@@ -166,7 +178,8 @@ impl EntryCache {
     /// Puts in what was read, unless the key may have been written since the ticket.
     pub(crate) fn fill(&self, ticket: &Ticket, key: &Key, header: Header, value: &Value) {
         if value.len() <= VALUE_BYTES_MAX {
-            let known = KeyState { record: 0, entry: Some(CachedEntry { header, value: value.clone() }) };
+            let known =
+                KeyState { record: 0, entry: Some(CachedEntry { header, value: value.clone() }) };
             self.gate.fill(ticket, || self.entries.insert(key.clone(), Arc::new(known)));
         }
     }
@@ -195,7 +208,10 @@ impl EntryCache {
         self.entries.weight()
     }
 
-    #[expect(clippy::cast_possible_truncation, reason = "the low bits are what a stripe is chosen by")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the low bits are what a stripe is chosen by"
+    )]
     fn stripe(&self, key: &Key) -> usize {
         self.hasher.hash_one(key) as usize % STRIPES
     }
@@ -212,10 +228,15 @@ impl CacheWrite<'_> {
     pub(crate) fn put(&self, key: &Key, entry: Option<(Header, &Value)>) -> Arc<KeyState> {
         let entry = entry.map(|(header, value)| {
             // Copied: the bytes of a request keep its whole body alive, and its share of the memory budget.
-            CachedEntry { header, value: Value::from_stored(mapped::copy(&value.bytes), value.media_type.clone()) }
+            CachedEntry {
+                header,
+                value: Value::from_stored(mapped::copy(&value.bytes), value.media_type.clone()),
+            }
         });
         let known = Arc::new(KeyState { record: self.record, entry });
-        self.cache.gate.write(self.cache.stripe(key), || self.cache.entries.insert(key.clone(), Arc::clone(&known)));
+        self.cache.gate.write(self.cache.stripe(key), || {
+            self.cache.entries.insert(key.clone(), Arc::clone(&known))
+        });
         known
     }
 }

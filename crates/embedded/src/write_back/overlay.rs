@@ -1,14 +1,26 @@
 //! Reading while the tables take no writes: the changes that wait are laid over what they give.
 
-use kvstore_types::{Entry, Key, Page, Projection, RangeQuery, Timestamp, limits::PAGE_ENTRIES_MAX};
+use kvstore_types::{
+    Entry, Key, Page, Projection, RangeQuery, Timestamp, limits::PAGE_ENTRIES_MAX,
+};
 
 use super::{entry_cache::KeyState, write_set::Overlay};
 
 /// The entry of a key that was changed, unless it is absent or has expired.
-pub(crate) fn live(key: &Key, known: &KeyState, projection: Projection, now: Timestamp) -> Option<Entry> {
+pub(crate) fn live(
+    key: &Key,
+    known: &KeyState,
+    projection: Projection,
+    now: Timestamp,
+) -> Option<Entry> {
     let cached = known.entry.as_ref().filter(|cached| cached.header.is_live(now))?;
     let value = (projection == Projection::Full).then(|| cached.value.bytes.clone());
-    Some(Entry { key: key.clone(), header: cached.header, media_type: cached.value.media_type.clone(), value })
+    Some(Entry {
+        key: key.clone(),
+        header: cached.header,
+        media_type: cached.value.media_type.clone(),
+        value,
+    })
 }
 
 /// Puts into a page what its keys have now.
@@ -16,7 +28,8 @@ pub(crate) fn complete(page: &mut Page, latest: &Overlay, scan: &RangeQuery, now
     let is_before = |one: &Key, other: &Key| if scan.reverse { one > other } else { one < other };
     let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
     // In the order of the scan, so that it ends where the page does.
-    let changes: Box<dyn Iterator<Item = _>> = if scan.reverse { Box::new(latest.iter().rev()) } else { Box::new(latest.iter()) };
+    let changes: Box<dyn Iterator<Item = _>> =
+        if scan.reverse { Box::new(latest.iter().rev()) } else { Box::new(latest.iter()) };
     for (key, known) in changes {
         let is_examined = scan.range.contains(key)
             && scan.after.as_ref().is_none_or(|after| is_before(after, key))
@@ -26,7 +39,8 @@ pub(crate) fn complete(page: &mut Page, latest: &Overlay, scan: &RangeQuery, now
         }
         let place = page.entries.partition_point(|entry| is_before(&entry.key, key));
         let is_there = page.entries.get(place).is_some_and(|entry| entry.key == *key);
-        page.entries.splice(place..place + usize::from(is_there), live(key, known, scan.projection, now));
+        page.entries
+            .splice(place..place + usize::from(is_there), live(key, known, scan.projection, now));
         if place >= limit && page.entries.len() > limit {
             break;
         }

@@ -3,7 +3,10 @@
 use super::{entry_cache::CachedEntry, write_set::WriteSet};
 use crate::{
     log::commit_record::{RequestChange, Stored, request_bytes},
-    tables::layout::{POSITION, Placement, Record, Table, encode_expiry, expiry_key, meta_key, queue_key, record_key, value_key},
+    tables::layout::{
+        POSITION, Placement, Record, Table, encode_expiry, expiry_key, meta_key, queue_key,
+        record_key, value_key,
+    },
 };
 
 impl WriteSet {
@@ -32,7 +35,11 @@ impl WriteSet {
                 row(Table::Values, &value_key(key, header.revision), Some(&value.bytes));
             }
             if let Some(at) = header.expires_at {
-                row(Table::Expiry, &expiry_key(key, header.revision, at), Some(&encode_expiry(placement)));
+                row(
+                    Table::Expiry,
+                    &expiry_key(key, header.revision, at),
+                    Some(&encode_expiry(placement)),
+                );
             }
         }
         for change in &self.requests {
@@ -42,7 +49,11 @@ impl WriteSet {
                     if let Some(ended) = ended {
                         row(Table::Requests, &queue_key(*ended, key), None);
                     }
-                    row(Table::Requests, &queue_key(record.stamp, key), Some(&request_bytes(key, bytes.len()).to_le_bytes()));
+                    row(
+                        Table::Requests,
+                        &queue_key(record.stamp, key),
+                        Some(&request_bytes(key, bytes.len()).to_le_bytes()),
+                    );
                     row(Table::Requests, &record_key(key), Some(&bytes));
                 }
                 RequestChange::Forgotten { key, stamp } => {

@@ -43,7 +43,11 @@ impl Signal {
     pub(crate) fn wait(&self) -> bool {
         let mut state = self.state.lock();
         self.changed.wait_while(&mut state, |state| !state.is_due && !state.is_stopping);
-        self.changed.wait_while_for(&mut state, |state| !state.is_urgent && !state.is_stopping, EVERY);
+        self.changed.wait_while_for(
+            &mut state,
+            |state| !state.is_urgent && !state.is_stopping,
+            EVERY,
+        );
         (state.is_due, state.is_urgent) = (false, false);
         !state.is_stopping
     }

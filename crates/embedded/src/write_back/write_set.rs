@@ -61,7 +61,11 @@ impl WriteSet {
         self.tip = Some(tip);
     }
 
-    pub(crate) fn add_key(&mut self, KeyChange { key, before, .. }: &KeyChange, now: Arc<KeyState>) {
+    pub(crate) fn add_key(
+        &mut self,
+        KeyChange { key, before, .. }: &KeyChange,
+        now: Arc<KeyState>,
+    ) {
         let value = now.entry.as_ref().map_or(0, |cached| cached.value.len());
         self.bytes += CHANGE_OVERHEAD_BYTES + key.as_bytes().len() + value;
         self.keys.push(DirtyKey { key: key.clone(), before: *before, now });
@@ -71,17 +75,30 @@ impl WriteSet {
     pub(crate) fn by_key(&self) -> Vec<(&DirtyKey, &DirtyKey)> {
         // Keys often begin alike. Mostly the eight bytes behind that tell them apart, and comparing numbers follows no pointer.
         let common = self.common_prefix_len();
-        let mut changes: Vec<_> = self.keys.iter().map(|change| (number_at(change.key.as_bytes(), common), change)).collect();
-        changes.sort_by(|(one_number, one), (other_number, other)| one_number.cmp(other_number).then_with(|| one.key.cmp(&other.key)));
-        let same = |(one_number, one): &(u64, &DirtyKey), (other_number, other): &(u64, &DirtyKey)| {
+        let mut changes: Vec<_> = self
+            .keys
+            .iter()
+            .map(|change| (number_at(change.key.as_bytes(), common), change))
+            .collect();
+        changes.sort_by(|(one_number, one), (other_number, other)| {
+            one_number.cmp(other_number).then_with(|| one.key.cmp(&other.key))
+        });
+        let same = |(one_number, one): &(u64, &DirtyKey),
+                    (other_number, other): &(u64, &DirtyKey)| {
             one_number == other_number && one.key == other.key
         };
-        changes.chunk_by(same).filter_map(|of_key| Some((of_key.first()?.1, of_key.last()?.1))).collect()
+        changes
+            .chunk_by(same)
+            .filter_map(|of_key| Some((of_key.first()?.1, of_key.last()?.1)))
+            .collect()
     }
 
     /// Keys with what need not stay in memory once it is written.
     pub(crate) fn passing(&self) -> impl Iterator<Item = (&Key, &Arc<KeyState>)> {
-        self.keys.iter().filter(|change| change.now.is_passing()).map(|change| (&change.key, &change.now))
+        self.keys
+            .iter()
+            .filter(|change| change.now.is_passing())
+            .map(|change| (&change.key, &change.now))
     }
 
     fn common_prefix_len(&self) -> usize {
@@ -141,13 +158,20 @@ impl DirtyQueue {
     /// The present state of the keys that changed.
     pub(crate) fn overlay(&self) -> Overlay {
         let mut overlay = Overlay::new();
-        overlay.extend(self.sets().flat_map(|set| &set.keys).map(|change| (change.key.clone(), Arc::clone(&change.now))));
+        overlay.extend(
+            self.sets()
+                .flat_map(|set| &set.keys)
+                .map(|change| (change.key.clone(), Arc::clone(&change.now))),
+        );
         overlay
     }
 
     /// The last value that was stored under a name.
     pub(crate) fn meta(&self, name: &str) -> Option<&[u8]> {
-        self.sets().flat_map(|set| &set.meta).rfind(|(of, _)| of == name).map(|(_, value)| value.as_slice())
+        self.sets()
+            .flat_map(|set| &set.meta)
+            .rfind(|(of, _)| of == name)
+            .map(|(_, value)| value.as_slice())
     }
 
     pub(crate) fn request(&self, key: &IdempotencyKey) -> Option<&RequestChange> {
@@ -176,21 +200,45 @@ mod tests {
 
     #[test]
     fn keys_are_sorted_and_each_is_written_once() {
-        let behind = ["", "a", "b", "ab", "12345678", "123456789", "12345678é", "1234567", "12345679", "é", "ab"];
+        let behind = [
+            "",
+            "a",
+            "b",
+            "ab",
+            "12345678",
+            "123456789",
+            "12345678é",
+            "1234567",
+            "12345679",
+            "é",
+            "ab",
+        ];
         for prefix in ["", "user:", "a prefix of more than eight bytes/"] {
             let mut dirty = WriteSet::default();
             let keys = behind.iter().filter_map(|end| Key::new(&format!("{prefix}{end}")).ok());
             for (place, key) in keys.enumerate() {
-                let before = Some(Stored { revision: Revision(place as u64), expires_at: None, is_out_of_line: false });
+                let before = Some(Stored {
+                    revision: Revision(place as u64),
+                    expires_at: None,
+                    is_out_of_line: false,
+                });
                 dirty.add_key(&KeyChange { key, before, after: After::Expired }, Arc::default());
             }
             let mut sorted: Vec<_> = dirty.keys.iter().map(|change| change.key.clone()).collect();
             sorted.sort();
             sorted.dedup();
             let found = dirty.by_key();
-            assert_eq!(found.iter().map(|(_, last)| last.key.clone()).collect::<Vec<_>>(), sorted, "keys behind {prefix:?}");
-            let of = |name: &str| found.iter().find(|(first, _)| first.key.as_str() == format!("{prefix}{name}"));
-            let revisions = of("ab").map(|(first, last)| first.before.zip(last.before).map(|(one, other)| (one.revision, other.revision)));
+            assert_eq!(
+                found.iter().map(|(_, last)| last.key.clone()).collect::<Vec<_>>(),
+                sorted,
+                "keys behind {prefix:?}"
+            );
+            let of = |name: &str| {
+                found.iter().find(|(first, _)| first.key.as_str() == format!("{prefix}{name}"))
+            };
+            let revisions = of("ab").map(|(first, last)| {
+                first.before.zip(last.before).map(|(one, other)| (one.revision, other.revision))
+            });
             assert!(
                 matches!(revisions, Some(Some((first, last))) if first < last),
                 "the first and the last change of a key: {revisions:?}"

@@ -18,7 +18,11 @@ fn memory_conforms_while_it_reclaims_eagerly() {
 #[test]
 fn embedded_conforms() {
     let report = suite(&|| Embedded::fixture(None));
-    assert_eq!(unproven_of_stores(&report), Vec::<&str>::new(), "clauses that no passed case cites");
+    assert_eq!(
+        unproven_of_stores(&report),
+        Vec::<&str>::new(),
+        "clauses that no passed case cites"
+    );
     let skipped: Vec<_> = report.skipped().collect();
     assert!(
         skipped.iter().all(|(_, why)| *why == "one node owns the data"),

@@ -11,7 +11,9 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_conformance::{suite, unproven_of_stores};
-use kvstore_embedded::{DataDirectory, EmbeddedConfig, ReadMode, Span, Table, Tables, WriteSet, open_embedded_on};
+use kvstore_embedded::{
+    DataDirectory, EmbeddedConfig, ReadMode, Span, Table, Tables, WriteSet, open_embedded_on,
+};
 use kvstore_storage::{EngineError, OpenError};
 use kvstore_types::encoding::{Reader as _, Writer as _};
 
@@ -19,8 +21,14 @@ use crate::fixtures::Embedded;
 
 #[test]
 fn another_engine_conforms_with_nothing_but_its_tables() {
-    let report = suite(&|| Embedded::fixture_on("tables in a BTreeMap", open_embedded_on::<BTreeTables>, None));
-    assert_eq!(unproven_of_stores(&report), Vec::<&str>::new(), "clauses that no passed case cites");
+    let report = suite(&|| {
+        Embedded::fixture_on("tables in a BTreeMap", open_embedded_on::<BTreeTables>, None)
+    });
+    assert_eq!(
+        unproven_of_stores(&report),
+        Vec::<&str>::new(),
+        "clauses that no passed case cites"
+    );
 }
 
 const FILE: &str = "ROWS";
@@ -65,23 +73,40 @@ impl Tables for BTreeTables {
     type Snapshot<'a> = Rows;
     type Value<'a> = Bytes;
 
-    fn open(path: &Path, directory: &DataDirectory, _: &EmbeddedConfig, _: Option<&Self>) -> Result<Self, OpenError> {
+    fn open(
+        path: &Path,
+        directory: &DataDirectory,
+        _: &EmbeddedConfig,
+        _: Option<&Self>,
+    ) -> Result<Self, OpenError> {
         if directory.is_new() && !path.join(FILE).exists() {
-            fs::create_dir_all(path).and_then(|()| save(&Rows::default(), path)).map_err(|error| OpenError::Other(error.to_string()))?;
+            fs::create_dir_all(path)
+                .and_then(|()| save(&Rows::default(), path))
+                .map_err(|error| OpenError::Other(error.to_string()))?;
         }
         Self::open_read_only(path, 0)
     }
 
     fn open_read_only(path: &Path, _: u64) -> Result<Self, OpenError> {
         let rows = load(path).map_err(|error| OpenError::Damaged(error.to_string()))?;
-        Ok(Self { path: path.to_owned(), flushed: Mutex::new(Arc::clone(&rows)), rows: Mutex::new(rows) })
+        Ok(Self {
+            path: path.to_owned(),
+            flushed: Mutex::new(Arc::clone(&rows)),
+            rows: Mutex::new(rows),
+        })
     }
 
     fn snapshot(&self) -> Rows {
         Arc::clone(&self.rows.lock().expect("no panic"))
     }
 
-    fn get(&self, table: Table, key: &[u8], snapshot: Option<&Rows>, _: ReadMode) -> Result<Option<Bytes>, EngineError> {
+    fn get(
+        &self,
+        table: Table,
+        key: &[u8],
+        snapshot: Option<&Rows>,
+        _: ReadMode,
+    ) -> Result<Option<Bytes>, EngineError> {
         let get = |rows: &Rows| rows.get(&row_key(table, key)).cloned();
         Ok(snapshot.map_or_else(|| get(&self.rows.lock().expect("no panic")), get))
     }
@@ -98,7 +123,8 @@ impl Tables for BTreeTables {
             return Ok(None);
         }
         let rows = snapshot.cloned().unwrap_or_else(|| self.snapshot());
-        let upper = span.upper.map_or_else(|| vec![table as u8 + 1], |upper| row_key(table, &upper));
+        let upper =
+            span.upper.map_or_else(|| vec![table as u8 + 1], |upper| row_key(table, &upper));
         let mut range = rows.range(row_key(table, &span.lower)..upper);
         while let Some((key, value)) = if span.reverse { range.next_back() } else { range.next() } {
             if let ControlFlow::Break(found) = visit(key.split_at(1).1, value)? {
@@ -133,7 +159,9 @@ impl Tables for BTreeTables {
     }
 
     fn checkpoint(&self, path: &Path) -> Result<(), EngineError> {
-        fs::create_dir(path).and_then(|()| save(&self.snapshot(), path)).map_err(|error| EngineError::Write(error.to_string()))
+        fs::create_dir(path)
+            .and_then(|()| save(&self.snapshot(), path))
+            .map_err(|error| EngineError::Write(error.to_string()))
     }
 
     fn used_bytes(&self) -> u64 {

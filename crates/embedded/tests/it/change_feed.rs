@@ -5,7 +5,9 @@ use std::{fs, sync::Arc, time::Duration};
 use kvstore_conformance::{EAGER, START, data_dirs::config};
 use kvstore_embedded::{ChangesKept, EmbeddedConfig, open_embedded, open_memory};
 use kvstore_storage::{ManualClock, RefusalClass, Store, StoreError};
-use kvstore_types::{ChangeEvent, FeedCursor, FeedQuery, Item, Key, Mutation, Projection, Value, WriteBatch};
+use kvstore_types::{
+    ChangeEvent, FeedCursor, FeedQuery, Item, Key, Mutation, Projection, Value, WriteBatch,
+};
 use tempfile::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -17,7 +19,10 @@ async fn put(store: &dyn Store) {
 async fn put_at(store: &dyn Store, key: &str, value: Value) {
     let key = Key::new(key).expect("a key");
     let item = Item { key, mutation: Mutation::Put { value, ttl: None }, condition: None };
-    store.write(Arc::new(WriteBatch::new(vec![item], None).expect("a batch"))).await.expect("written");
+    store
+        .write(Arc::new(WriteBatch::new(vec![item], None).expect("a batch")))
+        .await
+        .expect("written");
 }
 
 fn after(after: FeedCursor) -> FeedQuery {
@@ -39,10 +44,11 @@ async fn a_place_that_is_purged_foreign_or_from_the_future_is_refused() {
     assert_eq!(count(&*store, begin).await, 0);
     put(&*store).await;
     let end = store.changes_end().expect("a feed");
-    let foreign = open_embedded(&self::config(other.path(), EAGER), Arc::new(ManualClock::at(START)))
-        .expect("a store")
-        .changes_end()
-        .expect("a feed");
+    let foreign =
+        open_embedded(&self::config(other.path(), EAGER), Arc::new(ManualClock::at(START)))
+            .expect("a store")
+            .changes_end()
+            .expect("a feed");
     for place in [
         foreign,
         FeedCursor { record: end.record + 1, ..end },
@@ -66,7 +72,10 @@ async fn a_place_that_is_purged_foreign_or_from_the_future_is_refused() {
         }
     };
     tokio::time::timeout(PATIENCE, purged).await.expect("old files are deleted");
-    assert!(matches!(store.read_changes(after(begin), Duration::ZERO).await, Err(StoreError::Purged)));
+    assert!(matches!(
+        store.read_changes(after(begin), Duration::ZERO).await,
+        Err(StoreError::Purged)
+    ));
     assert_eq!(count(&*store, end).await, 0);
     let memory = open_memory(Arc::new(ManualClock::at(START)), None).expect("a store");
     assert!(matches!(memory.changes_end(), Err(StoreError::NotSupported(_))));
@@ -77,7 +86,8 @@ async fn a_place_that_is_purged_foreign_or_from_the_future_is_refused() {
 async fn listeners_that_wait_for_their_turn_miss_nothing_and_get_nothing_twice() {
     const CHANGES: usize = 60;
     let dir = TempDir::new().expect("a directory");
-    let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START))).expect("a store");
+    let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START)))
+        .expect("a store");
     let begin = store.changes_end().expect("a feed");
     let listeners: Vec<_> = (0..200)
         .map(|number| {
@@ -85,10 +95,13 @@ async fn listeners_that_wait_for_their_turn_miss_nothing_and_get_nothing_twice()
             tokio::spawn(async move {
                 let (mut place, mut seen) = (begin, Vec::new());
                 while seen.len() < CHANGES {
-                    let query = FeedQuery { prefix: prefix.as_str().into(), limit: 5, ..after(place) };
+                    let query =
+                        FeedQuery { prefix: prefix.as_str().into(), limit: 5, ..after(place) };
                     let page = match store.read_changes(query, PATIENCE).await {
                         // There is no memory for it yet; a service asks again too.
-                        Err(StoreError::Refused(refusal)) if refusal.class == RefusalClass::Overloaded => {
+                        Err(StoreError::Refused(refusal))
+                            if refusal.class == RefusalClass::Overloaded =>
+                        {
                             kvstore_testkit::pause().await;
                             continue;
                         }
@@ -100,7 +113,8 @@ async fn listeners_that_wait_for_their_turn_miss_nothing_and_get_nothing_twice()
                     }));
                     place = page.next;
                 }
-                let written: Vec<_> = (0..CHANGES).map(|change| format!("{prefix}{change}")).collect();
+                let written: Vec<_> =
+                    (0..CHANGES).map(|change| format!("{prefix}{change}")).collect();
                 assert_eq!(seen, written);
             })
         })
@@ -119,6 +133,9 @@ async fn listeners_that_wait_for_their_turn_miss_nothing_and_get_nothing_twice()
         writer.await.expect("written");
     }
     for listener in listeners {
-        tokio::time::timeout(PATIENCE, listener).await.expect("in time").expect("all changes, in order");
+        tokio::time::timeout(PATIENCE, listener)
+            .await
+            .expect("in time")
+            .expect("all changes, in order");
     }
 }

@@ -7,8 +7,12 @@ use kvstore_conformance::{
     data_dirs::{config, copy_dir},
 };
 use kvstore_embedded::{check_embedded, open_embedded};
-use kvstore_storage::{CheckObserver, CheckProgress, Checked, Finding, ManualClock, OpenError, Store};
-use kvstore_types::{Header, IdempotencyKey, Item, Key, Mutation, Revision, Timestamp, Ttl, WriteBatch};
+use kvstore_storage::{
+    CheckObserver, CheckProgress, Checked, Finding, ManualClock, OpenError, Store,
+};
+use kvstore_types::{
+    Header, IdempotencyKey, Item, Key, Mutation, Revision, Timestamp, Ttl, WriteBatch,
+};
 use rocksdb::{ColumnFamilyDescriptor, DB, IteratorMode, Options};
 use tempfile::TempDir;
 
@@ -31,7 +35,11 @@ impl CheckObserver for Seen {
     }
 
     fn progress(&mut self, progress: CheckProgress) {
-        assert!(progress.items > self.last.items, "progress went from {:?} to {progress:?}", self.last);
+        assert!(
+            progress.items > self.last.items,
+            "progress went from {:?} to {progress:?}",
+            self.last
+        );
         self.last = progress;
     }
 }
@@ -39,19 +47,27 @@ impl CheckObserver for Seen {
 fn check(dir: &Path) -> (Checked, Seen) {
     let mut seen = Seen::default();
     let checked =
-        check_embedded(dir, |_, _, _| unreachable!("a single node has no Raft log"), &mut seen).expect("a data directory that nobody uses");
+        check_embedded(dir, |_, _, _| unreachable!("a single node has no Raft log"), &mut seen)
+            .expect("a data directory that nobody uses");
     assert_eq!(checked.findings, seen.findings.len() as u64, "{:?}", seen.findings);
     (checked, seen)
 }
 
 fn put(key: &str, value: Vec<u8>, ttl: Option<u64>) -> Item {
     let ttl = ttl.map(|seconds| Ttl::from_seconds(seconds).expect("a time to live"));
-    Item { key: Key::new(key).expect("a key"), mutation: Mutation::Put { value: value.into(), ttl }, condition: None }
+    Item {
+        key: Key::new(key).expect("a key"),
+        mutation: Mutation::Put { value: value.into(), ttl },
+        condition: None,
+    }
 }
 
 async fn write(store: &Arc<dyn Store>, items: Vec<Item>, idempotency: Option<&str>) {
     let idempotency = idempotency.map(|key| IdempotencyKey::new(key).expect("an idempotency key"));
-    store.write(Arc::new(WriteBatch::new(items, idempotency).expect("a batch"))).await.expect("applied");
+    store
+        .write(Arc::new(WriteBatch::new(items, idempotency).expect("a batch")))
+        .await
+        .expect("applied");
 }
 
 /// A data directory with all kinds of records, closed.
@@ -59,8 +75,14 @@ async fn filled() -> TempDir {
     let dir = TempDir::new().expect("a directory");
     let clock = Arc::new(ManualClock::at(START));
     let store = open_embedded(&config(dir.path(), None), clock.clone()).expect("a new store");
-    write(&store, vec![put("a", b"1".to_vec(), None), put("large", vec![7; LARGE], None)], None).await;
-    write(&store, vec![put("mortal", vec![8; LARGE], Some(1_000)), put("b", vec![], Some(50))], Some("once")).await;
+    write(&store, vec![put("a", b"1".to_vec(), None), put("large", vec![7; LARGE], None)], None)
+        .await;
+    write(
+        &store,
+        vec![put("mortal", vec![8; LARGE], Some(1_000)), put("b", vec![], Some(50))],
+        Some("once"),
+    )
+    .await;
     write(&store, vec![put("large", vec![9; LARGE], None)], Some("twice")).await;
     // A key that is used again after its record has ended has one place in the queue still.
     clock.advance(Duration::from_secs(25 * 60 * 60));
@@ -72,13 +94,16 @@ async fn filled() -> TempDir {
 fn opened(dir: &Path) -> DB {
     let families = ["default", "values", "expiry", "requests", "meta"];
     let families = families.map(|name| ColumnFamilyDescriptor::new(name, Options::default()));
-    DB::open_cf_descriptors(&Options::default(), dir.join("db-000001"), families).expect("a database")
+    DB::open_cf_descriptors(&Options::default(), dir.join("db-000001"), families)
+        .expect("a database")
 }
 
 /// The stored keys of a family.
 fn keys(db: &DB, family: &str) -> Vec<Vec<u8>> {
     let family = db.cf_handle(family).expect("a family");
-    db.iterator_cf(family, IteratorMode::Start).map(|record| record.expect("readable").0.into_vec()).collect()
+    db.iterator_cf(family, IteratorMode::Start)
+        .map(|record| record.expect("readable").0.into_vec())
+        .collect()
 }
 
 fn key_that(db: &DB, family: &str, is_it: impl Fn(&[u8]) -> bool) -> Vec<u8> {
@@ -95,7 +120,14 @@ fn remove(db: &DB, family: &str, key: impl AsRef<[u8]>) {
 
 /// An entry's record with an empty value.
 fn record(version: u64, revision: u64, updated_at: Timestamp) -> Vec<u8> {
-    let header = Header { version, revision: Revision(revision), created_at: START, updated_at, expires_at: None, value_len: 0 };
+    let header = Header {
+        version,
+        revision: Revision(revision),
+        created_at: START,
+        updated_at,
+        expires_at: None,
+        value_len: 0,
+    };
     let mut bytes = vec![1, 0];
     header.encode(&mut bytes);
     bytes
@@ -108,16 +140,24 @@ async fn what_the_store_wrote_is_sound() {
     assert_eq!(seen.findings, [], "a sound store");
     assert_eq!(seen.notes, Vec::<String>::new());
     // Five entries, three values apart, three expiries, two records and their places in the queue, one position.
-    assert_eq!((checked.items, checked.position.map(|position| position.revision)), (16, Some(Revision(4))));
+    assert_eq!(
+        (checked.items, checked.position.map(|position| position.revision)),
+        (16, Some(Revision(4)))
+    );
     assert!(checked.bytes > 3 * LARGE as u64 && seen.last.items == checked.items, "{checked:?}");
 }
 
 #[tokio::test]
 async fn a_directory_in_use_is_not_checked() {
     let dir = TempDir::new().expect("a directory");
-    let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START))).expect("a new store");
-    let refused =
-        check_embedded(dir.path(), |_, _, _| unreachable!("a single node has no Raft log"), &mut Seen::default()).expect_err("refused");
+    let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START)))
+        .expect("a new store");
+    let refused = check_embedded(
+        dir.path(),
+        |_, _, _| unreachable!("a single node has no Raft log"),
+        &mut Seen::default(),
+    )
+    .expect_err("refused");
     assert!(matches!(refused, OpenError::InUse(_)), "{refused}");
     store.shutdown().await.expect("flushed");
 }
@@ -131,23 +171,64 @@ const CASES: &[Case] = &[
     (|db| set(db, "default", [0xff], record(1, 1, START)), "default", b"\xff", "UTF-8"),
     (|db| set(db, "default", "late", record(1, 99, START)), "default", b"late", "revision 99"),
     (|db| set(db, "default", "never", record(0, 1, START)), "default", b"never", "version 0"),
-    (|db| set(db, "default", "future", record(1, 1, START.plus_seconds(1_000_000))), "default", b"future", "its times can't be"),
-    (|db| remove(db, "values", key_that(db, "values", |key| key.starts_with(b"large\0"))), "default", b"large", "revision 3, is missing"),
-    (|db| set(db, "values", key_that(db, "values", |key| key.starts_with(b"large\0")), [9; 5]), "values", b"large", "has 5 bytes"),
-    (|db| set(db, "values", b"large\0\0\0\0\0\0\0\0\x01", [7; LARGE]), "values", b"large", "revision 1 belongs to no entry"),
-    (|db| set(db, "values", b"gone\0\0\0\0\0\0\0\0\x01", [7; LARGE]), "values", b"gone", "belongs to no entry"),
+    (
+        |db| set(db, "default", "future", record(1, 1, START.plus_seconds(1_000_000))),
+        "default",
+        b"future",
+        "its times can't be",
+    ),
+    (
+        |db| remove(db, "values", key_that(db, "values", |key| key.starts_with(b"large\0"))),
+        "default",
+        b"large",
+        "revision 3, is missing",
+    ),
+    (
+        |db| set(db, "values", key_that(db, "values", |key| key.starts_with(b"large\0")), [9; 5]),
+        "values",
+        b"large",
+        "has 5 bytes",
+    ),
+    (
+        |db| set(db, "values", b"large\0\0\0\0\0\0\0\0\x01", [7; LARGE]),
+        "values",
+        b"large",
+        "revision 1 belongs to no entry",
+    ),
+    (
+        |db| set(db, "values", b"gone\0\0\0\0\0\0\0\0\x01", [7; LARGE]),
+        "values",
+        b"gone",
+        "belongs to no entry",
+    ),
     (|db| set(db, "values", b"nonsense", []), "values", b"nonsense", "not that of a value"),
-    (|db| remove(db, "expiry", key_that(db, "expiry", |key| key.ends_with(b"mortal"))), "default", b"mortal", "does not name it"),
+    (
+        |db| remove(db, "expiry", key_that(db, "expiry", |key| key.ends_with(b"mortal"))),
+        "default",
+        b"mortal",
+        "does not name it",
+    ),
     (
         |db| set(db, "expiry", [&[0; 7][..], &[1], &[0; 7], &[1], b"gone"].concat(), [0]),
         "expiry",
         b"gone",
         "an entry of revision 1 that is not there",
     ),
-    (|db| set(db, "expiry", [&[0; 7][..], &[1], &[0; 7], &[1], b"a"].concat(), [0]), "expiry", b"a", "does not expire"),
+    (
+        |db| set(db, "expiry", [&[0; 7][..], &[1], &[0; 7], &[1], b"a"].concat(), [0]),
+        "expiry",
+        b"a",
+        "does not expire",
+    ),
     (|db| remove(db, "requests", "ktwice"), "requests", b"q", "names a record that is not there"),
     (
-        |db| remove(db, "requests", key_that(db, "requests", |key| key.starts_with(b"q") && key.ends_with(b"twice"))),
+        |db| {
+            remove(
+                db,
+                "requests",
+                key_that(db, "requests", |key| key.starts_with(b"q") && key.ends_with(b"twice")),
+            )
+        },
         "requests",
         b"ktwice",
         "not queued",
@@ -167,9 +248,14 @@ async fn each_damage_is_one_finding_that_names_it() {
         damage(&db);
         drop(db);
         let (_, seen) = check(dir.path());
-        let [finding] = &seen.findings[..] else { panic!("case {number}, {what:?}: {:?}", seen.findings) };
+        let [finding] = &seen.findings[..] else {
+            panic!("case {number}, {what:?}: {:?}", seen.findings)
+        };
         assert_eq!(finding.place, *place, "case {number}: {finding:?}");
-        assert!(finding.key.as_ref().is_some_and(|found| found.starts_with(key)), "case {number}: {finding:?}");
+        assert!(
+            finding.key.as_ref().is_some_and(|found| found.starts_with(key)),
+            "case {number}: {finding:?}"
+        );
         assert!(finding.what.contains(what), "case {number}: {finding:?}");
     }
 }
@@ -177,8 +263,12 @@ async fn each_damage_is_one_finding_that_names_it() {
 #[tokio::test]
 async fn a_flipped_byte_in_a_table_is_found_and_the_file_is_named() {
     let dir = filled().await;
-    let tables = fs::read_dir(dir.path().join("db-000001")).expect("a database").map(|file| file.expect("a file").path());
-    let mut tables: Vec<_> = tables.filter(|path| path.extension().is_some_and(|extension| extension == "sst")).collect();
+    let tables = fs::read_dir(dir.path().join("db-000001"))
+        .expect("a database")
+        .map(|file| file.expect("a file").path());
+    let mut tables: Vec<_> = tables
+        .filter(|path| path.extension().is_some_and(|extension| extension == "sst"))
+        .collect();
     tables.sort();
     assert!(tables.len() >= 5, "{tables:?}");
     for table in &tables {
@@ -189,7 +279,11 @@ async fn a_flipped_byte_in_a_table_is_found_and_the_file_is_named() {
         fs::write(table, &bytes).expect("writable");
         let (_, seen) = check(dir.path());
         let name = table.file_name().and_then(|name| name.to_str()).expect("a name");
-        assert!(seen.findings.iter().any(|finding| finding.what.contains(name)), "{name}: {:?}", seen.findings);
+        assert!(
+            seen.findings.iter().any(|finding| finding.what.contains(name)),
+            "{name}: {:?}",
+            seen.findings
+        );
         fs::write(table, &sound).expect("writable");
     }
     assert_eq!(check(dir.path()).1.findings, [], "mended");
@@ -202,13 +296,20 @@ async fn beyond_a_damaged_table_the_others_are_read() {
     for part in 0..3 {
         // Each shutdown writes a table of its own.
         let store = open_embedded(&config(dir.path(), None), clock.clone()).expect("a store");
-        let items = (0..100).map(|number| put(&format!("{part}-{number:03}"), vec![b'x'; 100], None)).collect();
+        let items = (0..100)
+            .map(|number| put(&format!("{part}-{number:03}"), vec![b'x'; 100], None))
+            .collect();
         write(&store, items, None).await;
         store.shutdown().await.expect("flushed");
     }
     let db = opened(dir.path());
     let files = db.live_files().expect("files");
-    let table = files.iter().find(|file| file.start_key.as_deref() == Some(b"0-000")).expect("the first table").name.clone();
+    let table = files
+        .iter()
+        .find(|file| file.start_key.as_deref() == Some(b"0-000"))
+        .expect("the first table")
+        .name
+        .clone();
     set(&db, "default", "2-alien", [9]);
     drop(db);
     let path = dir.path().join("db-000001").join(table.trim_start_matches('/'));
@@ -216,8 +317,16 @@ async fn beyond_a_damaged_table_the_others_are_read() {
     bytes[20] ^= 0x10;
     fs::write(&path, bytes).expect("writable");
     let (checked, seen) = check(dir.path());
-    assert!(seen.findings.iter().any(|finding| finding.what.contains(table.trim_start_matches('/'))), "{:?}", seen.findings);
-    assert!(seen.findings.iter().any(|finding| finding.key.as_deref() == Some(b"2-alien")), "{:?}", seen.findings);
+    assert!(
+        seen.findings.iter().any(|finding| finding.what.contains(table.trim_start_matches('/'))),
+        "{:?}",
+        seen.findings
+    );
+    assert!(
+        seen.findings.iter().any(|finding| finding.key.as_deref() == Some(b"2-alien")),
+        "{:?}",
+        seen.findings
+    );
     assert!(checked.items >= 200, "{checked:?}");
 }
 
@@ -226,17 +335,25 @@ async fn beyond_a_damaged_table_the_others_are_read() {
 async fn damage_in_the_log_with_more_after_it_is_a_finding() {
     let dir = TempDir::new().expect("a directory");
     let copy = TempDir::new().expect("a directory");
-    let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START))).expect("a new store");
+    let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START)))
+        .expect("a new store");
     for number in 0..10 {
         write(&store, vec![put(&format!("k{number}"), vec![b'x'; 100], None)], None).await;
     }
     // What a kill would leave: a shutdown would empty the log.
-    let copied = std::process::Command::new("cp").arg("-r").arg(dir.path()).arg(copy.path().join("data")).status().expect("cp runs");
+    let copied = std::process::Command::new("cp")
+        .arg("-r")
+        .arg(dir.path())
+        .arg(copy.path().join("data"))
+        .status()
+        .expect("cp runs");
     assert!(copied.success());
     store.shutdown().await.expect("flushed");
     let data = copy.path().join("data");
     assert_eq!(check(&data).1.findings, [], "the log as it was");
-    let logs = fs::read_dir(data.join("db-000001/wal")).expect("a log").map(|file| file.expect("a file").path());
+    let logs = fs::read_dir(data.join("db-000001/wal"))
+        .expect("a log")
+        .map(|file| file.expect("a file").path());
     let log = logs.max().expect("a log");
     let mut bytes = fs::read(&log).expect("readable");
     // In the first record.
@@ -244,15 +361,23 @@ async fn damage_in_the_log_with_more_after_it_is_a_finding() {
     fs::write(&log, &bytes).expect("writable");
     let (_, seen) = check(&data);
     let [finding] = &seen.findings[..] else { panic!("{:?}", seen.findings) };
-    assert!(finding.what.contains(".log from offset 64 on") && finding.what.contains("records follow"), "{finding:?}");
+    assert!(
+        finding.what.contains(".log from offset 64 on") && finding.what.contains("records follow"),
+        "{finding:?}"
+    );
     assert_eq!(fs::read(&log).expect("readable"), bytes, "the log was cut");
 }
 
 #[tokio::test]
 async fn a_table_that_is_missing_is_a_finding() {
     let dir = filled().await;
-    let table = fs::read_dir(dir.path().join("db-000001")).expect("a database").map(|file| file.expect("a file").path());
-    let table = table.filter(|path| path.extension().is_some_and(|extension| extension == "sst")).max().expect("a table");
+    let table = fs::read_dir(dir.path().join("db-000001"))
+        .expect("a database")
+        .map(|file| file.expect("a file").path());
+    let table = table
+        .filter(|path| path.extension().is_some_and(|extension| extension == "sst"))
+        .max()
+        .expect("a table");
     fs::remove_file(&table).expect("removable");
     let (_, seen) = check(dir.path());
     let name = table.file_name().and_then(|name| name.to_str()).expect("a name");
@@ -263,7 +388,8 @@ async fn a_table_that_is_missing_is_a_finding() {
 #[tokio::test]
 async fn acknowledged_writes_that_are_missing_are_a_finding() {
     let (dir, copy) = (TempDir::new().expect("a directory"), TempDir::new().expect("a directory"));
-    let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START))).expect("a new store");
+    let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START)))
+        .expect("a new store");
     write(&store, vec![put("k", vec![1; 100], None)], None).await;
     let data = copy.path().join("data");
     copy_dir(dir.path(), &data).expect("what a kill would leave");
@@ -272,5 +398,8 @@ async fn acknowledged_writes_that_are_missing_are_a_finding() {
     fs::remove_dir_all(data.join("db-000001/wal")).expect("removable");
     let (_, seen) = check(&data);
     let [finding] = &seen.findings[..] else { panic!("{:?}", seen.findings) };
-    assert!(finding.what.contains("acknowledged writes are missing: writes up to revision 1 "), "{finding:?}");
+    assert!(
+        finding.what.contains("acknowledged writes are missing: writes up to revision 1 "),
+        "{finding:?}"
+    );
 }

@@ -82,8 +82,14 @@ async fn a_flipped_byte_in_a_table_is_reported_and_never_read_as_absent_or_other
         for number in (0..KEYS).step_by(7) {
             match read(&store, number).await {
                 Ok(entry) => {
-                    let found = entry.unwrap_or_else(|| panic!("key {number} is gone with byte {place} flipped"));
-                    assert_eq!(found.value.as_deref(), Some(&value(number)[..]), "key {number} with byte {place} flipped");
+                    let found = entry.unwrap_or_else(|| {
+                        panic!("key {number} is gone with byte {place} flipped")
+                    });
+                    assert_eq!(
+                        found.value.as_deref(),
+                        Some(&value(number)[..]),
+                        "key {number} with byte {place} flipped"
+                    );
                 }
                 Err(StoreError::Damaged(_)) => reported += 1,
                 Err(other) => panic!("key {number} with byte {place} flipped: {other}"),
@@ -116,7 +122,12 @@ async fn large_values_lie_beside_the_tables_that_are_merged() {
         files.iter().map(|file| file.metadata().expect("a size").len()).sum()
     };
     // It can be compressed.
-    assert!(size(".blob") > 400 && size(".sst") < value(0).len() as u64, "{} and {} bytes", size(".blob"), size(".sst"));
+    assert!(
+        size(".blob") > 400 && size(".sst") < value(0).len() as u64,
+        "{} and {} bytes",
+        size(".blob"),
+        size(".sst")
+    );
 }
 
 /// RocksDB makes a new database where it finds none; a store that was there must not come back empty.
@@ -126,22 +137,35 @@ async fn a_missing_database_is_not_taken_for_a_new_one() {
     fs::remove_file(dir.path().join("db-000001/CURRENT")).expect("removable");
     let refused = open(dir.path()).err().expect("refused");
     assert!(matches!(refused, OpenError::Damaged(_)), "{refused}");
-    assert!(!files(dir.path(), |name| name.ends_with(".sst")).is_empty(), "the tables are left as they were");
+    assert!(
+        !files(dir.path(), |name| name.ends_with(".sst")).is_empty(),
+        "the tables are left as they were"
+    );
     fs::remove_dir_all(dir.path().join("db-000001")).expect("removable");
     let refused = open(dir.path()).err().expect("refused");
     assert!(matches!(refused, OpenError::Damaged(_)), "{refused}");
 }
 
 /// Writes these keys, each with its value.
-async fn write(store: &Arc<dyn Store>, numbers: impl Iterator<Item = usize>) -> Result<(), StoreError> {
-    let put = |number| Item { key: key(number), mutation: Mutation::Put { value: value(number).into(), ttl: None }, condition: None };
+async fn write(
+    store: &Arc<dyn Store>,
+    numbers: impl Iterator<Item = usize>,
+) -> Result<(), StoreError> {
+    let put = |number| Item {
+        key: key(number),
+        mutation: Mutation::Put { value: value(number).into(), ttl: None },
+        condition: None,
+    };
     let batch = WriteBatch::new(numbers.map(put).collect(), None).expect("a batch");
     store.write(Arc::new(batch)).await.map(drop)
 }
 
 fn largest_table(dir: &Path) -> PathBuf {
     let tables = files(dir, |name| name.ends_with(".sst"));
-    tables.into_iter().max_by_key(|path| fs::metadata(path).map_or(0, |data| data.len())).expect("a table")
+    tables
+        .into_iter()
+        .max_by_key(|path| fs::metadata(path).map_or(0, |data| data.len()))
+        .expect("a table")
 }
 
 fn flip_a_bit(file: &Path, place: impl FnOnce(usize) -> usize) {
@@ -157,7 +181,11 @@ async fn read_all(store: &Arc<dyn Store>) -> (usize, usize) {
     for number in 0..KEYS {
         match read(store, number).await {
             Ok(entry) => {
-                assert_eq!(entry.and_then(|entry| entry.value).as_deref(), Some(&value(number)[..]), "key {number}");
+                assert_eq!(
+                    entry.and_then(|entry| entry.value).as_deref(),
+                    Some(&value(number)[..]),
+                    "key {number}"
+                );
                 sound += 1;
             }
             Err(error) => {
@@ -177,21 +205,28 @@ async fn damage_that_compaction_finds_takes_away_writes_and_no_read_of_what_is_s
     flip_a_bit(&table, |length| length / 4);
     // Four tables that overlap are merged.
     for _ in 0..3 {
-        let store = open(dir.path()).expect("damage that nobody has met yet is no reason not to start");
+        let store =
+            open(dir.path()).expect("damage that nobody has met yet is no reason not to start");
         write(&store, [0, KEYS - 1].into_iter()).await.expect("written");
         // The last of them may meet the damage, and leaves what it can't flush in the log.
         let _ = store.shutdown().await;
     }
     for start in ["the first", "the second"] {
-        let store = open_embedded(&config(dir.path(), EAGER), Arc::new(ManualClock::at(START))).expect("it starts");
+        let store = open_embedded(&config(dir.path(), EAGER), Arc::new(ManualClock::at(START)))
+            .expect("it starts");
         let found = async {
             while store.status().state != StoreState::Damaged {
                 kvstore_testkit::pause().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), found).await.expect("compaction finds the damage, and the store tells it");
+        tokio::time::timeout(Duration::from_secs(60), found)
+            .await
+            .expect("compaction finds the damage, and the store tells it");
         let problem = store.status().problem.expect("it says what is wrong");
-        assert!(problem.contains(table.file_name().and_then(|name| name.to_str()).expect("a name")), "{problem}");
+        assert!(
+            problem.contains(table.file_name().and_then(|name| name.to_str()).expect("a name")),
+            "{problem}"
+        );
         let refused = write(&store, 0..1).await.expect_err("nothing is written any more");
         assert!(refused.is_not_applied(), "{refused}");
         let (sound, damaged) = read_all(&store).await;
@@ -214,7 +249,10 @@ async fn a_table_that_cannot_be_opened_takes_away_its_own_keys_alone() {
     assert_eq!(store.status().state, StoreState::Damaged);
     assert_eq!(read_all(&store).await, (0, KEYS));
     for number in KEYS..KEYS + 10 {
-        assert_eq!(read(&store, number).await.expect("sound").and_then(|entry| entry.value).as_deref(), Some(&value(number)[..]));
+        assert_eq!(
+            read(&store, number).await.expect("sound").and_then(|entry| entry.value).as_deref(),
+            Some(&value(number)[..])
+        );
     }
     assert!(write(&store, 0..1).await.expect_err("nothing is written").is_not_applied());
 }
@@ -251,8 +289,15 @@ async fn a_start_deletes_no_database_whatever_current_says() {
     for text in ["", "\n", "\0\0\0\0", "db-00", "../elsewhere", "db-000002\n"] {
         fs::write(&current, text).expect("writable");
         let refused = open(dir.path()).err().unwrap_or_else(|| panic!("{text:?} was taken"));
-        assert!(matches!(refused, OpenError::Incomplete(_) | OpenError::Damaged(_)), "{text:?}: {refused}");
-        assert_eq!(contents(&dir.path().join("db-000001")), before, "{text:?} changed the database");
+        assert!(
+            matches!(refused, OpenError::Incomplete(_) | OpenError::Damaged(_)),
+            "{text:?}: {refused}"
+        );
+        assert_eq!(
+            contents(&dir.path().join("db-000001")),
+            before,
+            "{text:?} changed the database"
+        );
     }
     // What it advises helps.
     fs::write(&current, "").expect("writable");
@@ -287,11 +332,21 @@ async fn a_start_removes_only_what_is_known_to_be_a_copy() {
     let sound = fs::read(&manifest).expect("readable");
     fs::write(&manifest, "").expect("writable");
     assert!(open(dir.path()).is_err(), "it was opened without a manifest");
-    assert!(dir.path().join("db-000002/CURRENT").exists() && dir.path().join("checkpoints/00ff").exists(), "copies were removed");
+    assert!(
+        dir.path().join("db-000002/CURRENT").exists()
+            && dir.path().join("checkpoints/00ff").exists(),
+        "copies were removed"
+    );
     fs::write(&manifest, sound).expect("writable");
     assert_holds_everything(dir.path(), "beside others").await;
-    assert!(!dir.path().join("db-000002").exists() && !dir.path().join("checkpoints").exists(), "what a crash left fills the disk");
-    assert!(dir.path().join("db-000003/CURRENT").exists(), "a database was removed that nobody called removable");
+    assert!(
+        !dir.path().join("db-000002").exists() && !dir.path().join("checkpoints").exists(),
+        "what a crash left fills the disk"
+    );
+    assert!(
+        dir.path().join("db-000003/CURRENT").exists(),
+        "a database was removed that nobody called removable"
+    );
 }
 
 /// Each file of a store is emptied and taken away in turn. Either all is served, or the start tells that something is missing, and the file can be put back.
@@ -301,7 +356,8 @@ async fn nothing_is_lost_by_a_start_without_one_of_the_files() {
     let copies = TempDir::new().expect("a directory");
     for (number, (path, sound)) in contents(dir.path()).into_iter().enumerate() {
         for emptied in [true, false] {
-            let what = format!("{} {}", path.display(), if emptied { "emptied" } else { "removed" });
+            let what =
+                format!("{} {}", path.display(), if emptied { "emptied" } else { "removed" });
             let copy = copies.path().join(format!("{number}-{emptied}"));
             copy_dir(dir.path(), &copy).expect("copied");
             let file = copy.join(path.strip_prefix(dir.path()).expect("it lies there"));

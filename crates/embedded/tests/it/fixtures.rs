@@ -16,7 +16,10 @@ use kvstore_conformance::{
     data_dirs::{config, copy_dir},
     engine::EngineFixture,
 };
-use kvstore_embedded::{EmbeddedConfig, Engine, open_embedded, open_engine, open_memory, open_memory_engine, open_memory_within};
+use kvstore_embedded::{
+    EmbeddedConfig, Engine, open_embedded, open_engine, open_memory, open_memory_engine,
+    open_memory_within,
+};
 use kvstore_storage::{Budget, Checkpoint, Clock, ManualClock, MemoryPlan, OpenError, Store};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
@@ -33,7 +36,9 @@ impl Memory {
         let clock = Arc::new(ManualClock::at(START));
         let store = match reclaim_every {
             Some(_) => open_memory(clock.clone(), reclaim_every),
-            None => open_memory_within(Budget::new(MemoryPlan::from_mb(512).in_flight), clock.clone()),
+            None => {
+                open_memory_within(Budget::new(MemoryPlan::from_mb(512).in_flight), clock.clone())
+            }
         };
         let store = store.expect("a thread for the committer");
         let name = if reclaim_every.is_some() { "memory, reclaiming eagerly" } else { "memory" };
@@ -80,11 +85,19 @@ pub(crate) struct Embedded {
 
 impl Embedded {
     pub(crate) fn fixture(reclaim_every: Option<Duration>) -> Arc<dyn Fixture> {
-        Self::fixture_on(if reclaim_every.is_some() { "embedded, reclaiming eagerly" } else { "embedded" }, open_embedded, reclaim_every)
+        Self::fixture_on(
+            if reclaim_every.is_some() { "embedded, reclaiming eagerly" } else { "embedded" },
+            open_embedded,
+            reclaim_every,
+        )
     }
 
     /// The same on another storage engine.
-    pub(crate) fn fixture_on(name: &'static str, open: Open, reclaim_every: Option<Duration>) -> Arc<dyn Fixture> {
+    pub(crate) fn fixture_on(
+        name: &'static str,
+        open: Open,
+        reclaim_every: Option<Duration>,
+    ) -> Arc<dyn Fixture> {
         Arc::new(Self {
             name,
             open,
@@ -112,7 +125,9 @@ impl Embedded {
                 }
             }
         });
-        opened.await.map_err(|_| Stop::Failed("the data directory is still in use after 30 seconds".into()))?
+        opened.await.map_err(|_| {
+            Stop::Failed("the data directory is still in use after 30 seconds".into())
+        })?
     }
 }
 
@@ -146,11 +161,15 @@ impl Fixture for Embedded {
     }
 
     async fn copy(&self, checkpoint: Checkpoint) -> Result<Option<Arc<dyn Store>>, Stop> {
-        let copy = self.dir.path().join(format!("copy-{}", self.crashes.fetch_add(1, Ordering::SeqCst)));
+        let copy =
+            self.dir.path().join(format!("copy-{}", self.crashes.fetch_add(1, Ordering::SeqCst)));
         let database = copy.join("db-000001");
         fs::create_dir_all(&database)?;
         for file in checkpoint.files() {
-            std::io::copy(&mut checkpoint.open(file)?, &mut fs::File::create(database.join(&file.name))?)?;
+            std::io::copy(
+                &mut checkpoint.open(file)?,
+                &mut fs::File::create(database.join(&file.name))?,
+            )?;
         }
         make_data_dir(&copy)?;
         Ok(Some(self.open(copy).await?))
@@ -158,7 +177,8 @@ impl Fixture for Embedded {
 
     async fn crash(&self) -> Result<Option<Arc<dyn Store>>, Stop> {
         // What a killed process leaves is its files as they are now.
-        let copy = self.dir.path().join(format!("crash-{}", self.crashes.fetch_add(1, Ordering::SeqCst)));
+        let copy =
+            self.dir.path().join(format!("crash-{}", self.crashes.fetch_add(1, Ordering::SeqCst)));
         copy_dir(&self.data_dir(), &copy)?;
         Ok(Some(self.open(copy).await?))
     }
@@ -196,7 +216,11 @@ pub(crate) enum EngineKind {
 
 impl EngineOf {
     pub(crate) fn fixture(kind: EngineKind) -> Arc<dyn EngineFixture> {
-        Arc::new(Self { dir: TempDir::new().expect("a temporary directory"), paths: AtomicUsize::new(0), kind })
+        Arc::new(Self {
+            dir: TempDir::new().expect("a temporary directory"),
+            paths: AtomicUsize::new(0),
+            kind,
+        })
     }
 }
 

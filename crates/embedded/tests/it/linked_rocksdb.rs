@@ -10,16 +10,35 @@ use tempfile::TempDir;
 
 #[test]
 fn the_linked_rocksdb_is_the_one_of_cargo_lock() {
-    let lock = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../Cargo.lock")).expect("Cargo.lock");
-    let package = lock.split("[[package]]").find(|package| package.contains("name = \"librocksdb-sys\"")).expect("the crate");
-    let version =
-        package.lines().find_map(|line| line.strip_prefix("version = \"")?.strip_suffix('"')?.split_once('+')).expect("a version").1;
+    let lock = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../Cargo.lock"))
+        .expect("Cargo.lock");
+    let package = lock
+        .split("[[package]]")
+        .find(|package| package.contains("name = \"librocksdb-sys\""))
+        .expect("the crate");
+    let version = package
+        .lines()
+        .find_map(|line| line.strip_prefix("version = \"")?.strip_suffix('"')?.split_once('+'))
+        .expect("a version")
+        .1;
 
     let dir = TempDir::new().expect("a directory");
-    drop(open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START))).expect("a new store"));
+    drop(
+        open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START)))
+            .expect("a new store"),
+    );
     let log = fs::read_to_string(dir.path().join("db-000001/LOG")).expect("RocksDB's own log");
     let lacks = |what: &str| !log.lines().any(|line| line.trim_end().ends_with(what));
-    assert!(!lacks(&format!("RocksDB version: {version}")), "Cargo.lock names RocksDB {version}; run `make deps`. Linked is:\n{log}");
-    assert!(!lacks("kLZ4Compression supported: 1") && !lacks("kZSTD supported: 1"), "compressed tables can't be read:\n{log}");
-    assert!(log.contains("Fast CRC32 supported: Supported on"), "checksums are computed in software:\n{log}");
+    assert!(
+        !lacks(&format!("RocksDB version: {version}")),
+        "Cargo.lock names RocksDB {version}; run `make deps`. Linked is:\n{log}"
+    );
+    assert!(
+        !lacks("kLZ4Compression supported: 1") && !lacks("kZSTD supported: 1"),
+        "compressed tables can't be read:\n{log}"
+    );
+    assert!(
+        log.contains("Fast CRC32 supported: Supported on"),
+        "checksums are computed in software:\n{log}"
+    );
 }

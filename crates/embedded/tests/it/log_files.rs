@@ -22,7 +22,11 @@ fn open(dir: &Path) -> Result<Arc<dyn Store>, OpenError> {
 }
 
 fn batch(key: &str) -> Arc<WriteBatch> {
-    let item = Item { key: Key::new(key).expect("a key"), mutation: Mutation::Put { value: "v".into(), ttl: None }, condition: None };
+    let item = Item {
+        key: Key::new(key).expect("a key"),
+        mutation: Mutation::Put { value: "v".into(), ttl: None },
+        condition: None,
+    };
     Arc::new(WriteBatch::new(vec![item], None).expect("a batch"))
 }
 
@@ -32,7 +36,11 @@ async fn put(store: &Arc<dyn Store>, key: &str) {
 
 async fn holds(store: &Arc<dyn Store>, number: usize) -> bool {
     let key = Key::new(&format!("k{number}")).expect("a key");
-    store.read(&key, Projection::Header, Consistency::Linearizable).await.expect("readable").is_some()
+    store
+        .read(&key, Projection::Header, Consistency::Linearizable)
+        .await
+        .expect("readable")
+        .is_some()
 }
 
 async fn close(store: Arc<dyn Store>) {
@@ -54,15 +62,21 @@ async fn killed() -> (TempDir, PathBuf) {
 
 /// The log files that hold something.
 fn logs(data: &Path) -> Vec<PathBuf> {
-    let files = fs::read_dir(data.join("db-000001/wal")).expect("a log").map(|file| file.expect("a file").path());
-    let logs: Vec<_> = files.filter(|path| fs::metadata(path).is_ok_and(|file| file.len() > 0)).collect();
+    let files = fs::read_dir(data.join("db-000001/wal"))
+        .expect("a log")
+        .map(|file| file.expect("a file").path());
+    let logs: Vec<_> =
+        files.filter(|path| fs::metadata(path).is_ok_and(|file| file.len() > 0)).collect();
     assert!(!logs.is_empty(), "no log holds anything");
     logs
 }
 
 fn refused(data: &Path, what: &str) -> String {
     let error = open(data).err();
-    assert!(matches!(error, Some(OpenError::Incomplete(_))), "{what}: the start ended with {error:?}");
+    assert!(
+        matches!(error, Some(OpenError::Incomplete(_))),
+        "{what}: the start ended with {error:?}"
+    );
     error.map_or_else(String::new, |error| error.to_string())
 }
 
@@ -77,7 +91,10 @@ async fn a_log_that_was_deleted_or_emptied_is_missed() {
         if emptied { fs::write(log, "") } else { fs::remove_file(log) }.expect("lost");
         for _ in 0..2 {
             let reason = refused(&data, if emptied { "emptied" } else { "deleted" });
-            assert!(reason.contains("up to revision 20") && reason.contains("end at revision 0"), "{reason}");
+            assert!(
+                reason.contains("up to revision 20") && reason.contains("end at revision 0"),
+                "{reason}"
+            );
             assert!(reason.contains(&data.join("ACCEPT_LOSS").display().to_string()), "{reason}");
         }
         // Whoever only moved it away has lost nothing by the tries.
@@ -97,7 +114,11 @@ async fn a_loss_is_accepted_for_one_start_and_no_revision_is_given_again() {
     fs::write(data.join("ACCEPT_LOSS"), "").expect("accepted");
     let store = open(&data).expect("the loss was accepted");
     assert!(!holds(&store, 0).await, "the log was lost");
-    assert!(store.applied_revision() > Revision(20), "revisions go on at {}", store.applied_revision());
+    assert!(
+        store.applied_revision() > Revision(20),
+        "revisions go on at {}",
+        store.applied_revision()
+    );
     put(&store, "after").await;
     assert!(!data.join("ACCEPT_LOSS").exists(), "it would count for the next start too");
     close(store).await;
@@ -121,14 +142,19 @@ async fn a_loss_behind_an_old_mark_has_no_revision_given_again() {
     close(store).await;
     let log = logs(&data).pop().expect("a log");
     let mut bytes = fs::read(&log).expect("readable");
-    let at = bytes.windows(2).position(|key| key == b"k5").expect("the key of a write after the mark");
+    let at =
+        bytes.windows(2).position(|key| key == b"k5").expect("the key of a write after the mark");
     bytes[at] ^= 1;
     fs::write(&log, bytes).expect("writable");
     fs::write(data.join("MARK"), mark).expect("an old mark");
     refused(&data, "acknowledged writes follow the damage");
     fs::write(data.join("ACCEPT_LOSS"), "").expect("accepted");
     let store = open(&data).expect("the loss was accepted");
-    assert!(store.applied_revision() > Revision(WRITES as u64), "revisions go on at {}", store.applied_revision());
+    assert!(
+        store.applied_revision() > Revision(WRITES as u64),
+        "revisions go on at {}",
+        store.applied_revision()
+    );
     close(store).await;
 }
 
@@ -154,7 +180,11 @@ async fn a_damaged_last_record_that_was_acknowledged_is_refused_and_not_cut() {
     bytes[end - 20] ^= 1;
     fs::write(&log, &bytes).expect("writable");
     let reason = refused(&data, "a flipped bit");
-    assert!(reason.contains("up to revision 20") && reason.contains(&format!("{} from offset", log.display())), "{reason}");
+    assert!(
+        reason.contains("up to revision 20")
+            && reason.contains(&format!("{} from offset", log.display())),
+        "{reason}"
+    );
     assert_eq!(fs::read(&log).expect("readable"), bytes, "the log was changed");
 }
 
@@ -169,7 +199,8 @@ async fn an_old_or_missing_mark_keeps_nobody_from_starting() {
         let store = open(&data).expect("all is there");
         put(&store, "later").await;
         close(store).await;
-        if missing { fs::remove_file(&mark) } else { fs::write(&mark, &newest) }.expect("the mark of before");
+        if missing { fs::remove_file(&mark) } else { fs::write(&mark, &newest) }
+            .expect("the mark of before");
         let store = open(&data).expect("the log goes further than the mark");
         assert!(holds(&store, WRITES - 1).await);
         close(store).await;

@@ -59,9 +59,18 @@ impl Pair {
         let dir = TempDir::new().expect("a temporary directory");
         let config = config(&dir.path().join("data"), None);
         let clocks = [Arc::new(ManualClock::at(START)), Arc::new(ManualClock::at(START))];
-        let specification = open_memory(clocks[0].clone(), None).expect("a thread for the committer");
+        let specification =
+            open_memory(clocks[0].clone(), None).expect("a thread for the committer");
         let embedded = open(&config, &clocks[1]).await;
-        Self { config, clocks, specification, embedded, now: START, reader: Reader::default(), _dir: dir }
+        Self {
+            config,
+            clocks,
+            specification,
+            embedded,
+            now: START,
+            reader: Reader::default(),
+            _dir: dir,
+        }
     }
 
     async fn step(&mut self, step: usize, op: Op) -> Result<(), TestCaseError> {
@@ -69,22 +78,49 @@ impl Pair {
         match op {
             Op::Write(write) => {
                 let batch = self.reader.batch(&write);
-                let expected = self.specification.write(Arc::clone(&batch)).await.expect("the specification writes");
+                let expected = self
+                    .specification
+                    .write(Arc::clone(&batch))
+                    .await
+                    .expect("the specification writes");
                 let found = self.embedded.write(batch).await.expect("the embedded store writes");
                 prop_assert_eq!(&found, &expected, "the outcome at {}", at);
                 self.reader.learn(&expected);
-                prop_assert_eq!(self.embedded.applied_revision(), self.specification.applied_revision(), "the revision at {}", at);
+                prop_assert_eq!(
+                    self.embedded.applied_revision(),
+                    self.specification.applied_revision(),
+                    "the revision at {}",
+                    at
+                );
             }
             Op::Read(key, projection) => {
                 let key = history::key(key);
-                let expected = self.specification.read(&key, projection, Consistency::Linearizable).await.expect("a read");
-                let found = self.embedded.read(&key, projection, Consistency::Linearizable).await.expect("a read");
+                let expected = self
+                    .specification
+                    .read(&key, projection, Consistency::Linearizable)
+                    .await
+                    .expect("a read");
+                let found = self
+                    .embedded
+                    .read(&key, projection, Consistency::Linearizable)
+                    .await
+                    .expect("a read");
                 prop_assert_eq!(found, expected, "the entry at {}", at);
             }
             Op::ReadMany(keys) => {
                 let keys: Vec<_> = keys.into_iter().map(history::key).collect();
-                let expected = self.specification.read_many(&keys, Consistency::Linearizable).await.expect("a read").value;
-                let found = self.embedded.read_many(&keys, Consistency::Linearizable).await.expect("a read").value;
+                let expected = self
+                    .specification
+                    .read_many(&keys, Consistency::Linearizable)
+                    .await
+                    .expect("a read")
+                    .value;
+                let found = self
+                    .embedded
+                    .read_many(&keys, Consistency::Linearizable)
+                    .await
+                    .expect("a read")
+                    .value;
                 prop_assert_eq!(found, expected, "the entries at {}", at);
             }
             Op::RangeQuery(scan) => self.compare_page(&self.reader.read_range(&scan), &at).await?,
@@ -98,8 +134,14 @@ impl Pair {
     }
 
     async fn compare_page(&self, scan: &RangeQuery, at: &str) -> Result<(), TestCaseError> {
-        let expected = self.specification.read_range(scan, Consistency::Linearizable).await.expect("a page").value;
-        let found = self.embedded.read_range(scan, Consistency::Linearizable).await.expect("a page").value;
+        let expected = self
+            .specification
+            .read_range(scan, Consistency::Linearizable)
+            .await
+            .expect("a page")
+            .value;
+        let found =
+            self.embedded.read_range(scan, Consistency::Linearizable).await.expect("a page").value;
         prop_assert_eq!(found, expected, "the page at {}", at);
         Ok(())
     }
@@ -107,7 +149,11 @@ impl Pair {
     async fn compare_contents(&self, at: &str) -> Result<(), TestCaseError> {
         for projection in [Projection::Full, Projection::Header] {
             for reverse in [false, true] {
-                self.compare_page(&RangeQuery { projection, reverse, ..RangeQuery::of(KeyRange::all()) }, at).await?;
+                self.compare_page(
+                    &RangeQuery { projection, reverse, ..RangeQuery::of(KeyRange::all()) },
+                    at,
+                )
+                .await?;
             }
         }
         Ok(())
@@ -117,7 +163,8 @@ impl Pair {
     /// a store has only read is not saved.
     async fn reopen(&mut self) -> Result<(), TestCaseError> {
         let batch = self.reader.marker();
-        let expected = self.specification.write(Arc::clone(&batch)).await.expect("the specification writes");
+        let expected =
+            self.specification.write(Arc::clone(&batch)).await.expect("the specification writes");
         let found = self.embedded.write(batch).await.expect("the embedded store writes");
         prop_assert_eq!(found, expected, "the outcome of the marker");
         self.embedded.shutdown().await.expect("a shutdown");
@@ -133,10 +180,16 @@ async fn open(config: &EmbeddedConfig, clock: &Arc<ManualClock>) -> Arc<dyn Stor
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(30);
     loop {
         let (config, clock) = (config.clone(), clock.clone());
-        match tokio::task::spawn_blocking(move || open_embedded(&config, clock)).await.expect("an opening") {
+        match tokio::task::spawn_blocking(move || open_embedded(&config, clock))
+            .await
+            .expect("an opening")
+        {
             Ok(store) => return store,
             Err(error) => {
-                assert!(tokio::time::Instant::now() < deadline, "the embedded store can't be opened: {error}");
+                assert!(
+                    tokio::time::Instant::now() < deadline,
+                    "the embedded store can't be opened: {error}"
+                );
                 kvstore_testkit::pause().await;
             }
         }

@@ -14,7 +14,10 @@ fn batch(number: usize) -> WriteBatch {
     let large = (60..64).map(|item| (item, 5_000 + (number * 7_919 + item * 104_729) % 395_000));
     let items = small.chain(large).map(|(item, bytes)| Item {
         key: Key::new(&format!("{number:06}-{item}")).expect("a key"),
-        mutation: Mutation::Put { value: vec![b'v'; bytes].into(), ttl: Some(Ttl::from_seconds(86_400).expect("a time to live")) },
+        mutation: Mutation::Put {
+            value: vec![b'v'; bytes].into(),
+            ttl: Some(Ttl::from_seconds(86_400).expect("a time to live")),
+        },
         condition: None,
     });
     let request = IdempotencyKey::new(&format!("request-{number}")).expect("a key");

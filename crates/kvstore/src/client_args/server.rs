@@ -24,11 +24,23 @@ pub(crate) struct Server {
     /// URL of the server
     ///
     /// For `https://` URLs, the command honors `HTTPS_PROXY` and `NO_PROXY`.
-    #[arg(long, env = "KVSTORE_URL", value_name = "URL", default_value = "http://127.0.0.1:8000", help_heading = "Connection options")]
+    #[arg(
+        long,
+        env = "KVSTORE_URL",
+        value_name = "URL",
+        default_value = "http://127.0.0.1:8000",
+        help_heading = "Connection options"
+    )]
     url: String,
 
     /// Bearer token to authenticate with
-    #[arg(long, env = "KVSTORE_TOKEN", hide_env_values = true, value_name = "TOKEN", help_heading = "Connection options")]
+    #[arg(
+        long,
+        env = "KVSTORE_TOKEN",
+        hide_env_values = true,
+        value_name = "TOKEN",
+        help_heading = "Connection options"
+    )]
     token: Option<String>,
 
     /// PEM file with the CA or server certificates to trust [default: the system's CA certificates]
@@ -44,7 +56,12 @@ pub(crate) struct Server {
     ///
     /// A request is retried after a lost connection or status 429, 502, 503 or 504, but only if it is a read, has an idempotency key, or
     /// was certainly not applied. Retries after 429 do not count toward this limit, and 0 disables all retries.
-    #[arg(long, env = "KVSTORE_RETRIES", value_name = "COUNT", help_heading = "Connection options")]
+    #[arg(
+        long,
+        env = "KVSTORE_RETRIES",
+        value_name = "COUNT",
+        help_heading = "Connection options"
+    )]
     retries: Option<u32>,
 }
 
@@ -97,18 +114,32 @@ pub(crate) fn parse_idempotency_key(text: &str) -> Result<IdempotencyKey, String
 
 /// Runs a verb: one request after the other, on this thread.
 pub(crate) fn block_on(verb: impl Future<Output = anyhow::Result<Exit>>) -> anyhow::Result<Exit> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().context("the runtime can't be started")?.block_on(one_type(verb))
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("the runtime can't be started")?
+        .block_on(one_type(verb))
 }
 
 /// Runs a verb that keeps many requests under way. Half of the processors are left to others: a server may run here too.
-pub(crate) fn block_on_many(verb: impl Future<Output = anyhow::Result<Exit>>) -> anyhow::Result<Exit> {
-    let threads = std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));
+pub(crate) fn block_on_many(
+    verb: impl Future<Output = anyhow::Result<Exit>>,
+) -> anyhow::Result<Exit> {
+    let threads =
+        std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(threads).enable_all().build().context("the runtime can't be started")?.block_on(one_type(verb))
+    builder
+        .worker_threads(threads)
+        .enable_all()
+        .build()
+        .context("the runtime can't be started")?
+        .block_on(one_type(verb))
 }
 
 /// The runtime is compiled once for each type of future that it runs.
-fn one_type<'a>(verb: impl Future<Output = anyhow::Result<Exit>> + 'a) -> Pin<Box<dyn Future<Output = anyhow::Result<Exit>> + 'a>> {
+fn one_type<'a>(
+    verb: impl Future<Output = anyhow::Result<Exit>> + 'a,
+) -> Pin<Box<dyn Future<Output = anyhow::Result<Exit>> + 'a>> {
     Box::pin(verb)
 }
 
@@ -130,8 +161,12 @@ fn advice(error: &ClientError) -> Option<&'static str> {
     match error {
         // Each says what to do.
         ClientError::Address(_) | ClientError::Untrusted { .. } => None,
-        ClientError::Connect { .. } => Some("start one with `kvstore serve`, or name another with --url or KVSTORE_URL"),
-        ClientError::Interrupted { .. } => Some("ask how the server is with `kvstore health`, or give it more time with --timeout"),
+        ClientError::Connect { .. } => {
+            Some("start one with `kvstore serve`, or name another with --url or KVSTORE_URL")
+        }
+        ClientError::Interrupted { .. } => {
+            Some("ask how the server is with `kvstore health`, or give it more time with --timeout")
+        }
         ClientError::ConditionFailed { .. } => Some("read the key again, and decide anew"),
         ClientError::BadAnswer(_) => Some("name a kvstore with --url or KVSTORE_URL"),
         ClientError::Refused { problem } if problem.kind.ends_with("-do-not-fit") => None,
@@ -145,7 +180,9 @@ fn advice(error: &ClientError) -> Option<&'static str> {
         ClientError::Refused { problem } if problem.status == 413 && problem.kind.is_empty() => {
             Some("have it take more (nginx: client_max_body_size), or store less at once")
         }
-        ClientError::Refused { problem } | ClientError::Failed { problem, .. } => Some(advice_by_status(problem.status)),
+        ClientError::Refused { problem } | ClientError::Failed { problem, .. } => {
+            Some(advice_by_status(problem.status))
+        }
     }
 }
 
@@ -154,8 +191,12 @@ const fn advice_by_status(status: u16) -> &'static str {
         401 | 403 => "give the server's token in KVSTORE_TOKEN",
         404 | 405 => "give --url (or KVSTORE_URL) the address of a kvstore alone, without a path",
         409 => "wait until that is done, and try again",
-        413 => "store less at once, or have the server take more with --max-value-bytes and --max-body-bytes",
-        421 => "use a URL that the server knows, or add its name to the server's KVSTORE_ALLOWED_HOSTS",
+        413 => {
+            "store less at once, or have the server take more with --max-value-bytes and --max-body-bytes"
+        }
+        421 => {
+            "use a URL that the server knows, or add its name to the server's KVSTORE_ALLOWED_HOSTS"
+        }
         422 => "use another --idempotency-key for another write",
         408 | 429 | 503 => "try again in a moment",
         501 => "ask a server with another storage, or use what its database has for this",
@@ -172,7 +213,9 @@ pub(crate) fn explain_write(error: ClientError) -> anyhow::Error {
     match outcome {
         WriteOutcome::NotApplied => explained,
         WriteOutcome::Unknown => {
-            let text = format!("{explained:#}; the write may have taken effect: read before you repeat it");
+            let text = format!(
+                "{explained:#}; the write may have taken effect: read before you repeat it"
+            );
             CliError::again(&explained, text)
         }
     }
@@ -185,7 +228,12 @@ mod tests {
     use super::*;
 
     fn problem(status: u16) -> Box<Problem> {
-        Box::new(Problem { kind: "urn:kvstore:problem:x".into(), status, detail: "The server says so.".into(), ..Problem::default() })
+        Box::new(Problem {
+            kind: "urn:kvstore:problem:x".into(),
+            status,
+            detail: "The server says so.".into(),
+            ..Problem::default()
+        })
     }
 
     fn refused(status: u16) -> ClientError {
@@ -193,7 +241,11 @@ mod tests {
     }
 
     fn failed(status: u16) -> ClientError {
-        ClientError::Failed { problem: problem(status), outcome: WriteOutcome::Unknown, retry_after: None }
+        ClientError::Failed {
+            problem: problem(status),
+            outcome: WriteOutcome::Unknown,
+            retry_after: None,
+        }
     }
 
     /// A variant that is added has to be added to the test below too.
@@ -220,9 +272,15 @@ mod tests {
             (address("http://h?x", None), "write it as http://host:port"),
             (address("http://h", Some("\n")), "use visible ASCII"),
             (ClientError::Connect { url: url.clone(), reason: reason.clone() }, "`kvstore serve`"),
-            (ClientError::Untrusted { url: url.clone(), reason: "give --ca-file".into() }, "--ca-file"),
+            (
+                ClientError::Untrusted { url: url.clone(), reason: "give --ca-file".into() },
+                "--ca-file",
+            ),
             (ClientError::Interrupted { url, reason }, "--timeout"),
-            (ClientError::ConditionFailed { problem: problem(412), current: None }, "read the key again"),
+            (
+                ClientError::ConditionFailed { problem: problem(412), current: None },
+                "read the key again",
+            ),
             (ClientError::BadAnswer("it is HTML".into()), "--url"),
             (refused(400), "mend what it names"),
             (refused(401), "KVSTORE_TOKEN"),
@@ -232,7 +290,12 @@ mod tests {
             (refused(408), "try again"),
             (refused(409), "try again"),
             (refused(413), "--max-value-bytes"),
-            (ClientError::Refused { problem: Problem { status: 413, ..Problem::default() }.into() }, "client_max_body_size"),
+            (
+                ClientError::Refused {
+                    problem: Problem { status: 413, ..Problem::default() }.into(),
+                },
+                "client_max_body_size",
+            ),
             (refused(414), "mend what it names"),
             (refused(415), "mend what it names"),
             (refused(421), "KVSTORE_ALLOWED_HOSTS"),

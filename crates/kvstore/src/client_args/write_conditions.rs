@@ -54,6 +54,9 @@ fn parse_match(text: &str) -> Result<Condition, String> {
     if text == "*" {
         return Ok(Condition::Present);
     }
-    let number = text.trim_matches('"').parse().map_err(|_| "a revision is a whole number, as `kvstore get -o json` shows it; or *")?;
+    let number = text
+        .trim_matches('"')
+        .parse()
+        .map_err(|_| "a revision is a whole number, as `kvstore get -o json` shows it; or *")?;
     Ok(Condition::Revision(Revision(number)))
 }

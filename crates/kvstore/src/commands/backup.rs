@@ -76,7 +76,8 @@ impl Backup {
             answered = client.backup(self.rate_mb) => answered.map_err(explain)?,
             signal = signals.next() => return Err(cut_short(signal).into()),
         };
-        let progress = Progress::start(self.progress, Items::Nothing, Total::Unknown, Amount::default());
+        let progress =
+            Progress::start(self.progress, Items::Nothing, Total::Unknown, Amount::default());
         let (manifest, position) = receive(stream, &partial.0, progress, signals).await?;
         partial.become_whole(&self.dir)?;
         let (files, bytes, revision) = (manifest.files.len(), manifest.bytes(), position.revision);
@@ -87,7 +88,11 @@ impl Backup {
                 "revision": revision.0, "files": files, "bytes": bytes, "seconds": took, "directory": directory, "identity": manifest.identity,
             }))?;
         } else {
-            writeln!(io::stdout(), "backed up revision {revision} ({files} files, {}, {took:.1} s) to {dir}", HumanBytes(bytes))?;
+            writeln!(
+                io::stdout(),
+                "backed up revision {revision} ({files} files, {}, {took:.1} s) to {dir}",
+                HumanBytes(bytes)
+            )?;
         }
         Ok(Exit::Ok)
     }
@@ -98,14 +103,19 @@ fn check_target(dir: &Path) -> Result<(), Fatal> {
     let refused = |reason: String| Err(Fatal::new(Exit::DataDir, reason));
     match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => refused(format!("{} can't be used: {error}; name a new directory", dir.display())),
+        Err(error) => {
+            refused(format!("{} can't be used: {error}; name a new directory", dir.display()))
+        }
         Ok(mut files) => match files.next() {
             None if is_elsewhere(dir) => refused(format!(
                 "{0} is a link or another file system, which a backup can't take the place of; name a new directory in it: {0}/backup",
                 dir.display()
             )),
             None => Ok(()),
-            Some(_) => refused(format!("{} is not empty; name a new directory for each backup", dir.display())),
+            Some(_) => refused(format!(
+                "{} is not empty; name a new directory for each backup",
+                dir.display()
+            )),
         },
     }
 }
@@ -117,13 +127,22 @@ pub(super) fn check_place(dir: &Path) -> Result<(), Fatal> {
         Some(Within::DataDir(place)) => ("the data directory", place),
         Some(Within::Backup(place)) => ("the backup", place),
     };
-    let message = format!("{} lies in {what} {}, where nothing else belongs; name a directory elsewhere", dir.display(), place.display());
+    let message = format!(
+        "{} lies in {what} {}, where nothing else belongs; name a directory elsewhere",
+        dir.display(),
+        place.display()
+    );
     Err(Fatal::new(Exit::DataDir, message))
 }
 
 /// Whether what is written beside a directory would not be where its contents are: a link, or a place where something is mounted.
 fn is_elsewhere(dir: &Path) -> bool {
-    let device = |path: &Path| fs::symlink_metadata(path).ok().filter(|metadata| !metadata.is_symlink()).map(|metadata| metadata.dev());
+    let device = |path: &Path| {
+        fs::symlink_metadata(path)
+            .ok()
+            .filter(|metadata| !metadata.is_symlink())
+            .map(|metadata| metadata.dev())
+    };
     device(dir).is_none_or(|own| device(&dir.join("..")) != Some(own))
 }
 
@@ -144,13 +163,14 @@ async fn receive(
         let dir = dir.to_owned();
         move || {
             let mut received = 0;
-            let unpacked = unpack::unpack(pieces::Pieces::new(pieces), &dir, &mut |step| match step {
-                unpack::Step::Total(bytes) => progress.set_total(Total::Bytes(bytes)),
-                unpack::Step::Received(bytes) => {
-                    received += bytes;
-                    progress.at(Amount { entries: 0, bytes: received });
-                }
-            });
+            let unpacked =
+                unpack::unpack(pieces::Pieces::new(pieces), &dir, &mut |step| match step {
+                    unpack::Step::Total(bytes) => progress.set_total(Total::Bytes(bytes)),
+                    unpack::Step::Received(bytes) => {
+                        received += bytes;
+                        progress.at(Amount { entries: 0, bytes: received });
+                    }
+                });
             progress.end(Amount { entries: 0, bytes: received });
             let manifest = unpacked?;
             let position = open(&dir.join(FOLDER), &manifest)?;
@@ -183,11 +203,14 @@ async fn pass_on(stream: &mut BackupStream, out: &Sender<bytes::Bytes>) -> anyho
 
 /// Opens what has come, without changing it.
 fn open(database: &Path, manifest: &Manifest) -> Result<Position, Fatal> {
-    let position = kvstore_embedded::read_position(database)
-        .map_err(|error| Fatal::new(Exit::Damaged, format!("the backup can't be opened: {error}; try again")))?;
+    let position = kvstore_embedded::read_position(database).map_err(|error| {
+        Fatal::new(Exit::Damaged, format!("the backup can't be opened: {error}; try again"))
+    })?;
     if position.revision < manifest.revision() {
         let (found, promised) = (position.revision, manifest.revision());
-        let message = format!("the backup ends at revision {found}, and the server promised {promised}; try again");
+        let message = format!(
+            "the backup ends at revision {found}, and the server promised {promised}; try again"
+        );
         return Err(Fatal::new(Exit::Damaged, message));
     }
     Ok(position)
@@ -218,8 +241,12 @@ impl Partial {
 
     /// Gives it its name, once the names in it are on disk.
     fn become_whole(self, dir: &Path) -> Result<(), Fatal> {
-        publish_backup(&self.0, dir)
-            .map_err(|error| Fatal::new(Exit::DataDir, format!("the backup can't get its name, {}: {error}", dir.display())))
+        publish_backup(&self.0, dir).map_err(|error| {
+            Fatal::new(
+                Exit::DataDir,
+                format!("the backup can't get its name, {}: {error}", dir.display()),
+            )
+        })
     }
 }
 
@@ -229,7 +256,11 @@ impl Drop for Partial {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                let _ = writeln!(io::stderr(), "warning: {} could not be removed: {error}; remove it by hand", self.0.display());
+                let _ = writeln!(
+                    io::stderr(),
+                    "warning: {} could not be removed: {error}; remove it by hand",
+                    self.0.display()
+                );
             }
         }
     }

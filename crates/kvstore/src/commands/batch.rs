@@ -60,7 +60,10 @@ impl Batch {
         let client = self.server.client()?;
         let text = self.read()?;
         let raw = items(&text)?;
-        ensure!(!raw.is_empty(), "there is no item in the input; give lines of {{\"key\": ..., \"value\": ...}}");
+        ensure!(
+            !raw.is_empty(),
+            "there is no item in the input; give lines of {{\"key\": ..., \"value\": ...}}"
+        );
         let mut items = EncodedItems::default();
         raw.iter().for_each(|item| items.push(item.get().as_bytes()));
         let answer = client.batch_encoded(&items, self.idempotency_key.as_ref()).await;
@@ -70,9 +73,19 @@ impl Batch {
             let document = serde_json::json!({"count": answer.count, "revision": revision, "replayed": answer.replayed});
             output::print_line(&document)?;
         } else {
-            let before = if answer.replayed { ", by an earlier request with this idempotency key" } else { "" };
-            let at = answer.revision.map_or(", nothing changed".to_owned(), |revision| format!(" at revision {revision}"));
-            writeln!(io::stdout(), "{} done{at}{before}", output::counted(answer.count as u64, "item", "items"))?;
+            let before = if answer.replayed {
+                ", by an earlier request with this idempotency key"
+            } else {
+                ""
+            };
+            let at = answer.revision.map_or(", nothing changed".to_owned(), |revision| {
+                format!(" at revision {revision}")
+            });
+            writeln!(
+                io::stdout(),
+                "{} done{at}{before}",
+                output::counted(answer.count as u64, "item", "items")
+            )?;
         }
         Ok(Exit::Ok)
     }
@@ -84,12 +97,21 @@ impl Batch {
             Box::new(File::open(&self.file).with_context(|| cant_read(&self.file))?)
         };
         if self.file.as_os_str() == "-" && io::stdin().is_terminal() {
-            writeln!(io::stderr(), "type a line of {{\"key\": ..., \"value\": ...}} for each item; Ctrl-D ends the batch and stores it")?;
+            writeln!(
+                io::stderr(),
+                "type a line of {{\"key\": ..., \"value\": ...}} for each item; Ctrl-D ends the batch and stores it"
+            )?;
         }
         let mut bytes = Vec::new();
         let limit = BODY_BYTES_MAX_DEFAULT;
-        reader.take(limit as u64 + 1).read_to_end(&mut bytes).with_context(|| cant_read(&self.file))?;
-        ensure!(bytes.len() <= limit, "the input has more than {limit} bytes, more than a batch takes; use `kvstore import`");
+        reader
+            .take(limit as u64 + 1)
+            .read_to_end(&mut bytes)
+            .with_context(|| cant_read(&self.file))?;
+        ensure!(
+            bytes.len() <= limit,
+            "the input has more than {limit} bytes, more than a batch takes; use `kvstore import`"
+        );
         decode(&bytes).context("the input can't be read")
     }
 }
@@ -100,10 +122,18 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
     struct Keyed {
         key: String,
     }
-    let (ClientError::ConditionFailed { problem, .. } | ClientError::Refused { problem }) = &mut error else { return error };
+    let (ClientError::ConditionFailed { problem, .. } | ClientError::Refused { problem }) =
+        &mut error
+    else {
+        return error;
+    };
     for fault in &mut problem.errors {
-        let at = fault.pointer.as_deref().and_then(|pointer| pointer.strip_prefix("/items/")?.split('/').next()?.parse::<usize>().ok());
-        let item = at.and_then(|at| items.get(at)).and_then(|item| serde_json::from_str::<Keyed>(item.get()).ok());
+        let at = fault.pointer.as_deref().and_then(|pointer| {
+            pointer.strip_prefix("/items/")?.split('/').next()?.parse::<usize>().ok()
+        });
+        let item = at
+            .and_then(|at| items.get(at))
+            .and_then(|item| serde_json::from_str::<Keyed>(item.get()).ok());
         if let Some(Keyed { key }) = item {
             fault.detail = format!("{key:?}: {}", fault.detail);
         }
@@ -118,16 +148,23 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
 fn items(text: &str) -> anyhow::Result<Vec<&RawValue>> {
     let whole = text.trim();
     let raw: Vec<&RawValue> = if whole.starts_with('[') {
-        serde_json::from_str(whole).map_err(|error| anyhow!("the input is no array of items: {error}"))?
+        serde_json::from_str(whole)
+            .map_err(|error| anyhow!("the input is no array of items: {error}"))?
     } else if let Ok(Whole { items }) = serde_json::from_str(whole) {
         items
     } else {
         let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
-        let parsed =
-            lines.map(|(at, line)| serde_json::from_str(line).map_err(|error| anyhow!("line {}: it is not JSON: {error}", at + 1)));
+        let parsed = lines.map(|(at, line)| {
+            serde_json::from_str(line)
+                .map_err(|error| anyhow!("line {}: it is not JSON: {error}", at + 1))
+        });
         parsed.collect::<Result<_, _>>()?
     };
-    ensure!(raw.len() <= BATCH_ITEMS_MAX, "the input has {} items, and a batch takes {BATCH_ITEMS_MAX}; use `kvstore import`", raw.len());
+    ensure!(
+        raw.len() <= BATCH_ITEMS_MAX,
+        "the input has {} items, and a batch takes {BATCH_ITEMS_MAX}; use `kvstore import`",
+        raw.len()
+    );
     Ok(raw)
 }
 
@@ -138,13 +175,19 @@ mod tests {
     #[test]
     fn an_array_an_object_and_lines_are_the_same_items() {
         let (a, b) = (r#"{"key":"a","value":"1"}"#, r#"{"key":"b","value":"2","if_match":3}"#);
-        let texts = |text: &str| items(text).expect("items").iter().map(|item| item.get().to_owned()).collect::<Vec<_>>();
-        for text in [format!("{a}\n\n{b}"), format!("[{a},\n{b}]"), format!("{{\"items\": [{a}, {b}]}}\n")] {
+        let texts = |text: &str| {
+            items(text).expect("items").iter().map(|item| item.get().to_owned()).collect::<Vec<_>>()
+        };
+        for text in
+            [format!("{a}\n\n{b}"), format!("[{a},\n{b}]"), format!("{{\"items\": [{a}, {b}]}}\n")]
+        {
             assert_eq!(texts(&text), [a, b], "{text}");
         }
         let one = items(a).expect("one line is one item");
         assert_eq!(one.len(), 1);
         assert_eq!(items(" \n").expect("no items").len(), 0);
-        assert!(items(&format!("{a}\n{{")).expect_err("a bad line").to_string().starts_with("line 2: "));
+        assert!(
+            items(&format!("{a}\n{{")).expect_err("a bad line").to_string().starts_with("line 2: ")
+        );
     }
 }

@@ -76,7 +76,13 @@ impl Check {
         let is_archive = place.directory().is_none_or(is_archive);
         let items = if is_archive { Items::Nothing } else { Items::Records };
         let progress = Progress::start(self.progress, items, Total::Items(0), Amount::default());
-        let mut observer = Observer { progress, is_json: self.answer.is_json(), findings: 0, reached: Amount::default(), failed: None };
+        let mut observer = Observer {
+            progress,
+            is_json: self.answer.is_json(),
+            findings: 0,
+            reached: Amount::default(),
+            failed: None,
+        };
         if self.restore {
             if let Some(dir) = place.directory().filter(|_| !is_archive) {
                 return Err(wrong_directory::refusal(dir, "archive").into());
@@ -90,7 +96,9 @@ impl Check {
             backup(&dir, &mut observer)
         } else {
             let refusal = |error| match error {
-                OpenError::NotOurs(_) | OpenError::Unusable { .. } if !dir.join("IDENTITY").exists() => {
+                OpenError::NotOurs(_) | OpenError::Unusable { .. }
+                    if !dir.join("IDENTITY").exists() =>
+                {
                     wrong_directory::refusal(&dir, "data directory, backup or archive")
                 }
                 error => Fatal::from(error),
@@ -110,21 +118,31 @@ impl Check {
             }))?;
             return Ok(if sound { Exit::Ok } else { Exit::Damaged });
         }
-        let read = format!("{items} records, {}, in {:.1} s", HumanBytes(bytes), started.elapsed().as_secs_f64());
-        let upto = position.map_or(String::new(), |position| format!(", up to revision {}", position.revision));
+        let read = format!(
+            "{items} records, {}, in {:.1} s",
+            HumanBytes(bytes),
+            started.elapsed().as_secs_f64()
+        );
+        let upto = position
+            .map_or(String::new(), |position| format!(", up to revision {}", position.revision));
         verdict(&dir.display(), observer.findings, &format!("{read}{upto}"))?;
         Ok(if observer.findings == 0 { Exit::Ok } else { Exit::Damaged })
     }
 }
 
 /// An archive: all its objects, and what can be restored from them.
-async fn check_archive(place: &Place, mut observer: Observer, started: Instant) -> anyhow::Result<Exit> {
+async fn check_archive(
+    place: &Place,
+    mut observer: Observer,
+    started: Instant,
+) -> anyhow::Result<Exit> {
     let checked = kvstore_archive::check(&archive::to_read(place)?, &mut observer).await;
     observer.progress.end(observer.reached);
     if let Some(error) = observer.failed {
         return Err(error.into());
     }
-    let CheckedArchive { read: CheckProgress { items, bytes, .. }, spans } = checked.map_err(Fatal::from)?;
+    let CheckedArchive { read: CheckProgress { items, bytes, .. }, spans } =
+        checked.map_err(Fatal::from)?;
     let (findings, seconds) = (observer.findings, started.elapsed().as_secs_f64());
     if observer.is_json {
         output::print_line(&serde_json::json!({
@@ -133,7 +151,11 @@ async fn check_archive(place: &Place, mut observer: Observer, started: Instant) 
         }))?;
     } else {
         spans.iter().try_for_each(|span| writeln!(io::stdout(), "restorable: {span}"))?;
-        verdict(place, findings, &format!("{items} objects, {}, in {seconds:.1} s", HumanBytes(bytes)))?;
+        verdict(
+            place,
+            findings,
+            &format!("{items} objects, {}, in {seconds:.1} s", HumanBytes(bytes)),
+        )?;
     }
     Ok(if findings == 0 { Exit::Ok } else { Exit::Damaged })
 }
@@ -147,7 +169,11 @@ fn backup(dir: &Path, observer: &mut Observer) -> anyhow::Result<Checked> {
             if fatal.exit() != Exit::Damaged {
                 return Err(fatal.into());
             }
-            observer.finding(Finding { place: "the backup".into(), key: None, what: fatal.to_string() });
+            observer.finding(Finding {
+                place: "the backup".into(),
+                key: None,
+                what: fatal.to_string(),
+            });
             return Ok(Checked::default());
         }
     };
@@ -159,7 +185,11 @@ fn backup(dir: &Path, observer: &mut Observer) -> anyhow::Result<Checked> {
     observer.progress.begin(Items::Records, Total::Items(0));
     observer.reached = Amount::default();
     for fault in faults {
-        observer.finding(Finding { place: "the backup".into(), key: None, what: fault.to_string() });
+        observer.finding(Finding {
+            place: "the backup".into(),
+            key: None,
+            what: fault.to_string(),
+        });
     }
     Ok(check_database(&backup.files(), CHECK_MEMORY_MB, observer))
 }

@@ -60,7 +60,8 @@ enum Action {
 
 /// A stopped node takes all settings of its server, so that one file or environment serves both. The help shows those that matter.
 fn hide_unused(setting: Arg) -> Arg {
-    let is_used = ["config", "data_dir", "listen", "node_url", "cluster_secret"].contains(&setting.get_id().as_str());
+    let is_used = ["config", "data_dir", "listen", "node_url", "cluster_secret"]
+        .contains(&setting.get_id().as_str());
     if is_used { setting } else { setting.hide(true) }
 }
 
@@ -106,7 +107,9 @@ struct Chosen {
 impl Cluster {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         match self.action {
-            Action::Status(Status { check, server }) => block_on(async { status(&server.client()?, check).await }),
+            Action::Status(Status { check, server }) => {
+                block_on(async { status(&server.client()?, check).await })
+            }
             Action::Add(Add { node, server }) => block_on(async {
                 let client = server.client()?;
                 client.add_member(&node, None).await.map_err(explain)?;
@@ -115,7 +118,10 @@ impl Cluster {
             }),
             Action::Replace(Replace { lost, node, server }) => block_on(async {
                 let client = server.client()?;
-                client.add_member(&node, Some(&id_of(&client, &lost).await?)).await.map_err(explain)?;
+                client
+                    .add_member(&node, Some(&id_of(&client, &lost).await?))
+                    .await
+                    .map_err(explain)?;
                 said(&format!("{node} has taken the place of {lost}"))
             }),
             Action::Lead(Chosen { id, server }) => block_on(async {
@@ -140,20 +146,36 @@ fn said(what: &str) -> anyhow::Result<Exit> {
 }
 
 async fn status(client: &Client, is_strict: bool) -> anyhow::Result<Exit> {
-    let cluster = if is_strict { fresh_health(client).await? } else { client.cluster_health().await.map_err(explain)? };
+    let cluster = if is_strict {
+        fresh_health(client).await?
+    } else {
+        client.cluster_health().await.map_err(explain)?
+    };
     let (has_leader, mut is_sound) = (cluster.has_leader != Some(false), cluster.problem.is_none());
     for node in cluster.members {
         let fault = fault(&node, has_leader);
         is_sound &= fault.is_none();
-        let (member, number) = (node.member, |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string()));
-        let fields = [member.id, member.url, member.role, number(member.lag), number(member.last_contact_ms), fault.unwrap_or("ok".into())];
+        let (member, number) = (node.member, |number: Option<u64>| {
+            number.map_or_else(|| "-".to_owned(), |number| number.to_string())
+        });
+        let fields = [
+            member.id,
+            member.url,
+            member.role,
+            number(member.lag),
+            number(member.last_contact_ms),
+            fault.unwrap_or("ok".into()),
+        ];
         writeln!(io::stdout(), "{}", fields.map(|field| escape(field.as_bytes())).join("\t"))?;
     }
     if let Some(problem) = cluster.problem {
         writeln!(io::stderr(), "{}", escape(problem.as_bytes()))?;
     }
     if is_strict && is_sound && cluster.nodes_to_spare == Some(0) {
-        writeln!(io::stderr(), "no node is to spare: the cluster needs three members to go on without one")?;
+        writeln!(
+            io::stderr(),
+            "no node is to spare: the cluster needs three members to go on without one"
+        )?;
         is_sound = false;
     }
     Ok(if has_leader && (is_sound || !is_strict) { Exit::Ok } else { Exit::Absent })
@@ -165,8 +187,12 @@ async fn fresh_health(client: &Client) -> anyhow::Result<ClusterHealth> {
     loop {
         let waited = begun.elapsed();
         let mut cluster = client.cluster_health().await.map_err(explain)?;
-        let is_silent = |node: &MemberHealth| node.member.last_contact_ms.is_none_or(|ms| Duration::from_millis(ms) >= waited);
-        if waited > ANSWERS_MAX || !cluster.members.iter().any(|node| is_silent(node) && node.reachable != Some(false)) {
+        let is_silent = |node: &MemberHealth| {
+            node.member.last_contact_ms.is_none_or(|ms| Duration::from_millis(ms) >= waited)
+        };
+        if waited > ANSWERS_MAX
+            || !cluster.members.iter().any(|node| is_silent(node) && node.reachable != Some(false))
+        {
             for node in cluster.members.iter_mut().filter(|node| is_silent(node)) {
                 node.problem.get_or_insert_with(|| "it does not answer".to_owned());
             }
@@ -191,23 +217,43 @@ async fn id_of(client: &Client, name: &str) -> anyhow::Result<String> {
     if !name.contains(':') {
         return Ok(name.to_owned());
     }
-    let address = |url: &str| url.rsplit("://").next().unwrap_or(url).trim_end_matches('/').trim_end_matches("/kv-store/v1").to_owned();
-    let member = client.members().await.map_err(explain)?.into_iter().find(|member| address(&member.url) == address(name));
-    Ok(member.with_context(|| format!("no member has the URL {name}; `kvstore cluster status` lists them"))?.id)
+    let address = |url: &str| {
+        url.rsplit("://")
+            .next()
+            .unwrap_or(url)
+            .trim_end_matches('/')
+            .trim_end_matches("/kv-store/v1")
+            .to_owned()
+    };
+    let member = client
+        .members()
+        .await
+        .map_err(explain)?
+        .into_iter()
+        .find(|member| address(&member.url) == address(name));
+    Ok(member
+        .with_context(|| {
+            format!("no member has the URL {name}; `kvstore cluster status` lists them")
+        })?
+        .id)
 }
 
 /// A lost node that stays a member raises the majority without serving it.
 async fn warn_of_silent_members(client: &Client) -> io::Result<()> {
     let members = client.cluster_health().await.map(|cluster| cluster.members).unwrap_or_default();
-    for MemberHealth { member, .. } in
-        members.into_iter().filter(|node| node.reachable == Some(false) && node.member.last_contact_ms.is_some())
+    for MemberHealth { member, .. } in members
+        .into_iter()
+        .filter(|node| node.reachable == Some(false) && node.member.last_contact_ms.is_some())
     {
         let effect = if member.role == "learner" {
             "is only a learner, so it does not affect the majority"
         } else {
             "still counts for the majority"
         };
-        let advice = format!("{} does not answer, and {effect}; if it is lost: kvstore cluster remove {}", member.url, member.id);
+        let advice = format!(
+            "{} does not answer, and {effect}; if it is lost: kvstore cluster remove {}",
+            member.url, member.id
+        );
         writeln!(io::stderr(), "{}", escape(advice.as_bytes()))?;
     }
     Ok(())
@@ -221,7 +267,10 @@ fn offline(given: Given) -> anyhow::Result<(Settings, EmbeddedConfig, Option<Str
     let url = settings
         .node_url
         .as_ref()
-        .map(|url| Client::with_options(url, &settings.client_options()).context("--node-url can't be used"))
+        .map(|url| {
+            Client::with_options(url, &settings.client_options())
+                .context("--node-url can't be used")
+        })
         .transpose()?;
     let config = EmbeddedConfig::new(&settings.data_dir);
     Ok((settings, config, url.map(|client| client.url().to_owned())))
@@ -235,17 +284,25 @@ fn init(given: Given) -> anyhow::Result<Exit> {
     let url = match url {
         Some(url) => url,
         None if settings.listen.ip().is_unspecified() => {
-            bail!("say where the other nodes reach this one: --node-url {}://<name>:<port>", settings.scheme())
+            bail!(
+                "say where the other nodes reach this one: --node-url {}://<name>:<port>",
+                settings.scheme()
+            )
         }
         None => format!("{}://{}", settings.scheme(), reachable(settings.listen)),
     };
     kvstore_cluster::begin_cluster(&config, &url).map_err(Fatal::from)?;
-    said(&format!("{}: it is the first node of a cluster, at {url}; start it with REPLICA_NODES", settings.data_dir.display()))
+    said(&format!(
+        "{}: it is the first node of a cluster, at {url}; start it with REPLICA_NODES",
+        settings.data_dir.display()
+    ))
 }
 
 fn recover(given: Given) -> anyhow::Result<Exit> {
     let (settings, config, url) = offline(given)?;
     kvstore_cluster::recover_cluster(&config, url.as_deref()).map_err(Fatal::from)?;
     let dir = settings.data_dir.display();
-    said(&format!("{dir}: it is the only node of a new cluster; start it with REPLICA_NODES, and the others with empty data directories"))
+    said(&format!(
+        "{dir}: it is the only node of a new cluster; start it with REPLICA_NODES, and the others with empty data directories"
+    ))
 }

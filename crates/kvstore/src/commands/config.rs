@@ -41,11 +41,18 @@ enum ConfigForm {
 impl Config {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         for name in settings::check_environment()? {
-            writeln!(io::stderr(), "warning: {name} is not a setting and is ignored; `kvstore serve --help` lists the settings")?;
+            writeln!(
+                io::stderr(),
+                "warning: {name} is not a setting and is ignored; `kvstore serve --help` lists the settings"
+            )?;
         }
         let settings = self.given.resolve()?;
         let explained = settings::explain(&self.given, &settings)?;
-        match self.output.unwrap_or(if output::to_terminal() { ConfigForm::Table } else { ConfigForm::Plain }) {
+        match self.output.unwrap_or(if output::to_terminal() {
+            ConfigForm::Table
+        } else {
+            ConfigForm::Plain
+        }) {
             ConfigForm::Table => print_table(&explained)?,
             ConfigForm::Plain => {
                 let lines = explained.iter().map(|setting| row(setting).join("\t") + "\n");

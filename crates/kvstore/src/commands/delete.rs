@@ -57,7 +57,10 @@ impl Delete {
             return self.delete_all(&client, prefix).await;
         }
         let Some(key) = &self.key else { bail!("which key? Name it, or say --prefix") };
-        let options = DeleteOptions { condition: self.conditions.condition(), idempotency: self.conditions.idempotency() };
+        let options = DeleteOptions {
+            condition: self.conditions.condition(),
+            idempotency: self.conditions.idempotency(),
+        };
         if !client.delete(key, &options).await.map_err(explain_write)? {
             return Err(absent(key).into());
         }
@@ -70,7 +73,10 @@ impl Delete {
     }
 
     async fn delete_all(&self, client: &Client, prefix: &str) -> anyhow::Result<Exit> {
-        ensure!(!prefix.is_empty(), "--prefix is empty, which would delete everything; say what the keys begin with");
+        ensure!(
+            !prefix.is_empty(),
+            "--prefix is empty, which would delete everything; say what the keys begin with"
+        );
         let mut total = 0;
         let mut keys = client.prefix(prefix);
         while let Some(more) = keys.count_next().await.map_err(explain)? {
@@ -80,7 +86,8 @@ impl Delete {
             writeln!(io::stdout(), "nothing deleted")?;
             return Ok(Exit::Ok);
         }
-        let mut progress = Progress::start(Shown::Auto, Items::Entries, Total::Items(total), Amount::default());
+        let mut progress =
+            Progress::start(Shown::Auto, Items::Entries, Total::Items(total), Amount::default());
         let (mut keys, mut done) = (client.prefix(prefix), Amount::default());
         let mut begun = Instant::now();
         while let Some(more) = keys.delete_next().await.map_err(explain_write)? {
@@ -103,6 +110,7 @@ impl Delete {
 /// Asks whoever sits there.
 fn is_meant(total: u64, prefix: &str) -> anyhow::Result<bool> {
     let keys = counted(total, "key", "keys");
-    let unattended = format!("{keys} would be deleted, and nobody is there to ask; say --yes if that is meant");
+    let unattended =
+        format!("{keys} would be deleted, and nobody is there to ask; say --yes if that is meant");
     confirm(&format!("delete {keys} with the prefix {prefix:?}?"), &unattended)
 }

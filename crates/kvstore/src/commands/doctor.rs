@@ -59,13 +59,19 @@ impl Doctor {
         let diagnoses = match resolve(&self.given) {
             Ok((settings, unknown)) => all(&settings, unknown).await,
             Err(error) => {
-                vec![Diagnosis::problem("settings", format!("{error:#}"), "mend them; `kvstore config` shows where each comes from")]
+                vec![Diagnosis::problem(
+                    "settings",
+                    format!("{error:#}"),
+                    "mend them; `kvstore config` shows where each comes from",
+                )]
             }
         };
         let count = |level| diagnoses.iter().filter(|diagnosis| diagnosis.level == level).count();
         let (problems, warnings) = (count(Level::Problem), count(Level::Warning));
         if self.output == Some(DoctorForm::Json) {
-            output::print_document(&json!({ "problems": problems, "warnings": warnings, "checks": diagnoses }))?;
+            output::print_document(
+                &json!({ "problems": problems, "warnings": warnings, "checks": diagnoses }),
+            )?;
         } else {
             output::print(diagnoses.iter().map(lines).collect::<String>().as_bytes())?;
             writeln!(io::stdout(), "{problems} problems, {warnings} warnings")?;
@@ -83,8 +89,13 @@ async fn all(settings: &Settings, unknown: Vec<String>) -> Vec<Diagnosis> {
     let mut diagnoses = vec![if unknown.is_empty() {
         Diagnosis::ok("settings", "they can be used")
     } else {
-        let detail = format!("these variables are no settings, and are ignored: {}", unknown.join(", "));
-        Diagnosis::warning("settings", detail, "look for a misspelt name; `kvstore serve --help` lists the settings")
+        let detail =
+            format!("these variables are no settings, and are ignored: {}", unknown.join(", "));
+        Diagnosis::warning(
+            "settings",
+            detail,
+            "look for a misspelt name; `kvstore serve --help` lists the settings",
+        )
     }];
     let (port, is_serving) = port::look(settings).await;
     diagnoses.push(port);

@@ -114,7 +114,8 @@ impl Export {
         } else if self.resume {
             writeln!(io::stderr(), "no export to this file broke off: beginning at its start")?;
         }
-        let (ended, exported) = export.run(place, client, &TerminalFrontend(self.shown(&export))).await?;
+        let (ended, exported) =
+            export.run(place, client, &TerminalFrontend(self.shown(&export))).await?;
         self.conclude(ended, &exported, &export)
     }
 
@@ -140,11 +141,20 @@ impl Export {
         }
     }
 
-    fn conclude(&self, ended: anyhow::Result<PassEnd>, exported: &Exported, export: &kvstore_transfer::Export) -> anyhow::Result<Exit> {
+    fn conclude(
+        &self,
+        ended: anyhow::Result<PassEnd>,
+        exported: &Exported,
+        export: &kvstore_transfer::Export,
+    ) -> anyhow::Result<Exit> {
         let broke_off = || exported.break_off();
-        let end = ended
-            .map_err(explain_transfer)
-            .map_err(|error| if is_closed_pipe(&error) { error } else { CliError::again(&error, format!("{error:#}; {}", broke_off())) })?;
+        let end = ended.map_err(explain_transfer).map_err(|error| {
+            if is_closed_pipe(&error) {
+                error
+            } else {
+                CliError::again(&error, format!("{error:#}; {}", broke_off()))
+            }
+        })?;
         if end == PassEnd::Interrupted {
             writeln!(io::stderr(), "interrupted; {}", broke_off())?;
             return Ok(Exit::Killed);
@@ -157,7 +167,11 @@ impl Export {
 
     /// The summary goes where the entries do not.
     fn say(&self, export: &kvstore_transfer::Export, text: &str) -> io::Result<()> {
-        if export.to_stdout() && !self.dry_run { writeln!(io::stderr(), "{text}") } else { writeln!(io::stdout(), "{text}") }
+        if export.to_stdout() && !self.dry_run {
+            writeln!(io::stderr(), "{text}")
+        } else {
+            writeln!(io::stdout(), "{text}")
+        }
     }
 
     /// A bar would be drawn between the entries where they are shown themselves.

@@ -50,11 +50,13 @@ impl Get {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         if self.json || self.output == Some(EntryForm::Json) {
-            let entry = client.get(&self.key).await.map_err(explain)?.ok_or_else(|| absent(&self.key))?;
+            let entry =
+                client.get(&self.key).await.map_err(explain)?.ok_or_else(|| absent(&self.key))?;
             output::print_document(&entry)?;
             return Ok(Exit::Ok);
         }
-        let entry = client.get_raw(&self.key).await.map_err(explain)?.ok_or_else(|| absent(&self.key))?;
+        let entry =
+            client.get_raw(&self.key).await.map_err(explain)?.ok_or_else(|| absent(&self.key))?;
         if let Some(file) = &self.file {
             std::fs::write(file, &entry.value).with_context(|| cant_write(file))?;
         } else if output::to_terminal() && self.output.is_none() {

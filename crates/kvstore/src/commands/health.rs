@@ -39,10 +39,17 @@ enum HealthForm {
 impl Health {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let health = self.ask().await?;
-        match self.output.unwrap_or(if self.verbose || output::to_terminal() { HealthForm::Text } else { HealthForm::Json }) {
-            HealthForm::Text if self.verbose => writeln!(io::stdout(), "{}", lines(&health.document))?,
+        match self.output.unwrap_or(if self.verbose || output::to_terminal() {
+            HealthForm::Text
+        } else {
+            HealthForm::Json
+        }) {
+            HealthForm::Text if self.verbose => {
+                writeln!(io::stdout(), "{}", lines(&health.document))?
+            }
             HealthForm::Text => {
-                let status = health.document.get("status").and_then(Value::as_str).unwrap_or("unknown");
+                let status =
+                    health.document.get("status").and_then(Value::as_str).unwrap_or("unknown");
                 writeln!(io::stdout(), "{}", escape(status.as_bytes()))?;
             }
             HealthForm::Json => output::print_document(&health.document)?,
@@ -56,7 +63,8 @@ impl Health {
             Ok(health) => return Ok(health),
             Err(error) => error,
         };
-        let is_of_tls = matches!(error, ClientError::Untrusted { .. }) || error.status() == Some(400);
+        let is_of_tls =
+            matches!(error, ClientError::Untrusted { .. }) || error.status() == Some(400);
         match self.server.unverified_beside().filter(|_| is_of_tls) {
             Some(beside) => beside.health().await.map_err(|_| explain(error)),
             None => Err(explain(error)),
@@ -69,14 +77,24 @@ fn lines(document: &Value) -> String {
     let mut lines = Vec::new();
     collect(document, "", &mut lines);
     let width = lines.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    lines.iter().map(|(name, value)| format!("{name:width$}  {value}")).collect::<Vec<_>>().join("\n")
+    lines
+        .iter()
+        .map(|(name, value)| format!("{name:width$}  {value}"))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn collect(value: &Value, name: &str, lines: &mut Vec<(String, String)>) {
-    let named = |part: &str| if name.is_empty() { part.to_owned() } else { format!("{name}.{part}") };
+    let named =
+        |part: &str| if name.is_empty() { part.to_owned() } else { format!("{name}.{part}") };
     match value {
-        Value::Object(members) => members.iter().for_each(|(part, value)| collect(value, &named(&escape(part.as_bytes())), lines)),
-        Value::Array(elements) => elements.iter().enumerate().for_each(|(at, value)| collect(value, &named(&at.to_string()), lines)),
+        Value::Object(members) => members
+            .iter()
+            .for_each(|(part, value)| collect(value, &named(&escape(part.as_bytes())), lines)),
+        Value::Array(elements) => elements
+            .iter()
+            .enumerate()
+            .for_each(|(at, value)| collect(value, &named(&at.to_string()), lines)),
         Value::String(text) => lines.push((name.to_owned(), escape(text.as_bytes()))),
         other => lines.push((name.to_owned(), other.to_string())),
     }

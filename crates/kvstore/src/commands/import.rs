@@ -138,8 +138,17 @@ impl Import {
 
     fn conclude(&self, Imported { ending, reached, can_resume }: Imported) -> anyhow::Result<Exit> {
         let stored = reached.entries;
-        let again = if can_resume { "go on with the same command with --resume" } else { "importing again is safe" };
-        let stopped = |error| CliError::again(&error, format!("{error:#}; the import stopped, {} stored; {again}", are(stored)));
+        let again = if can_resume {
+            "go on with the same command with --resume"
+        } else {
+            "importing again is safe"
+        };
+        let stopped = |error| {
+            CliError::again(
+                &error,
+                format!("{error:#}; the import stopped, {} stored; {again}", are(stored)),
+            )
+        };
         match ending.map_err(explain_transfer).map_err(stopped)? {
             Ending::Done(totals) => {
                 if self.answer.is_json() {
@@ -152,7 +161,10 @@ impl Import {
                 if totals.skipped == 0 || self.skip_invalid {
                     return Ok(Exit::Ok);
                 }
-                writeln!(io::stderr(), "not all of the input could be stored; with --skip-invalid that is no error")?;
+                writeln!(
+                    io::stderr(),
+                    "not all of the input could be stored; with --skip-invalid that is no error"
+                )?;
                 Ok(Exit::Error)
             }
             Ending::Interrupted(totals) => {
@@ -185,12 +197,18 @@ fn summary(totals: &Totals) -> String {
 }
 
 /// Prints the totals of a dry run. The exit code is 2 if any entry was invalid.
-fn report_dry_run(Totals { lines, entries, skipped, expired }: Totals, answer: &OutputArgs) -> anyhow::Result<Exit> {
+fn report_dry_run(
+    Totals { lines, entries, skipped, expired }: Totals,
+    answer: &OutputArgs,
+) -> anyhow::Result<Exit> {
     if answer.is_json() {
         let document = serde_json::json!({"lines": lines, "entries": entries, "skipped": skipped, "expired": expired, "dry_run": true});
         output::print_line(&document)?;
     } else {
-        writeln!(io::stdout(), "{lines} read: {entries} would be stored, {expired} had expired, {skipped} can't be stored")?;
+        writeln!(
+            io::stdout(),
+            "{lines} read: {entries} would be stored, {expired} had expired, {skipped} can't be stored"
+        )?;
     }
     Ok(if skipped == 0 { Exit::Ok } else { Exit::Error })
 }

@@ -31,7 +31,13 @@ pub(super) struct List {
     below: Option<String>,
 
     /// List only keys with this prefix (an alternative to the PREFIX argument)
-    #[arg(long, short, value_name = "PREFIX", conflicts_with = "below", help_heading = "Key range options")]
+    #[arg(
+        long,
+        short,
+        value_name = "PREFIX",
+        conflicts_with = "below",
+        help_heading = "Key range options"
+    )]
     prefix: Option<String>,
 
     /// List only keys that contain this string
@@ -69,7 +75,9 @@ pub(super) struct List {
 /// The API refuses 0 too.
 fn parse_limit(text: &str) -> Result<usize, String> {
     match text.parse() {
-        Ok(0) | Err(_) => Err("a limit is a whole number of entries, 1 at least; leave it out for all".into()),
+        Ok(0) | Err(_) => {
+            Err("a limit is a whole number of entries, 1 at least; leave it out for all".into())
+        }
         Ok(limit) => Ok(limit),
     }
 }
@@ -81,8 +89,10 @@ impl List {
             self.start.is_none() || self.end.is_none() || self.start <= self.end,
             "--start is greater than --end: swap them; --reverse reads the same range from its end"
         );
-        let form = self.output.unwrap_or(if output::to_terminal() { Form::Table } else { Form::Plain });
-        let limit = self.limit.unwrap_or(if form == Form::Table { TABLE_ENTRIES } else { usize::MAX });
+        let form =
+            self.output.unwrap_or(if output::to_terminal() { Form::Table } else { Form::Plain });
+        let limit =
+            self.limit.unwrap_or(if form == Form::Table { TABLE_ENTRIES } else { usize::MAX });
         // A table learns from one entry more whether there are others.
         let asked = if form == Form::Table { limit.saturating_add(1) } else { limit };
         let columns = if self.keys_only { &["KEY"][..] } else { &["KEY", "VALUE"] };
@@ -155,9 +165,10 @@ async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow
     // A text is cut where the column ends: the words of a value are no words of ours.
     table.set_delimiter('\0').add_rows(rows);
     // A key that is cut can't be copied: where one is long, the lines are, and the values keep some room.
-    for (column, constraint) in
-        table.column_iter_mut().zip([ColumnConstraint::ContentWidth, ColumnConstraint::LowerBoundary(Width::Fixed(TABLE_VALUE_CHARS_MIN))])
-    {
+    for (column, constraint) in table.column_iter_mut().zip([
+        ColumnConstraint::ContentWidth,
+        ColumnConstraint::LowerBoundary(Width::Fixed(TABLE_VALUE_CHARS_MIN)),
+    ]) {
         column.set_constraint(constraint);
     }
     for column in table.column_iter_mut().skip(columns.len()) {
@@ -166,7 +177,10 @@ async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow
     }
     writeln!(io::stdout(), "{}", table.trim_fmt())?;
     if more {
-        writeln!(io::stderr(), "the first {shown} entries; there are more: use --limit, --start or a pipe")?;
+        writeln!(
+            io::stderr(),
+            "the first {shown} entries; there are more: use --limit, --start or a pipe"
+        )?;
     }
     Ok(())
 }
@@ -193,7 +207,9 @@ fn row(entry: &Entry) -> Row {
 /// A time without the digits after its seconds.
 fn to_the_second(time: &str) -> String {
     match time.split_once('.') {
-        Some((whole, rest)) => format!("{whole}{}", rest.trim_start_matches(|digit: char| digit.is_ascii_digit())),
+        Some((whole, rest)) => {
+            format!("{whole}{}", rest.trim_start_matches(|digit: char| digit.is_ascii_digit()))
+        }
         None => time.to_owned(),
     }
 }

@@ -32,8 +32,14 @@ pub(super) struct Man {
 impl Man {
     pub(super) fn run(&self, all: Command) -> anyhow::Result<Exit> {
         let written = fs::create_dir_all(&self.dir).and_then(|()| write_all(all, &self.dir));
-        written.with_context(|| format!("can't write to {}; name a directory that can be written", self.dir.display()))?;
-        writeln!(io::stdout(), "manual pages are in {}; read them with `man -l {0}/kvstore.1`", self.dir.display())?;
+        written.with_context(|| {
+            format!("can't write to {}; name a directory that can be written", self.dir.display())
+        })?;
+        writeln!(
+            io::stdout(),
+            "manual pages are in {}; read them with `man -l {0}/kvstore.1`",
+            self.dir.display()
+        )?;
         Ok(Exit::Ok)
     }
 }
@@ -46,7 +52,9 @@ fn write_all(all: Command, dir: &Path) -> io::Result<()> {
 }
 
 fn write(command: &Command, dir: &Path) -> io::Result<()> {
-    let page = Page::new(command.clone()).source(concat!("kvstore ", env!("CARGO_PKG_VERSION"))).manual("kvstore");
+    let page = Page::new(command.clone())
+        .source(concat!("kvstore ", env!("CARGO_PKG_VERSION")))
+        .manual("kvstore");
     let mut text = Vec::new();
     page.render_title(&mut text)?;
     page.render_name_section(&mut text)?;
@@ -65,7 +73,8 @@ fn write(command: &Command, dir: &Path) -> io::Result<()> {
 
 /// The variables that stand in for flags.
 fn environment(command: &Command, roff: &mut Roff) {
-    let variables = command.get_arguments().filter_map(|argument| Some((argument.get_env()?, argument)));
+    let variables =
+        command.get_arguments().filter_map(|argument| Some((argument.get_env()?, argument)));
     for (at, (name, argument)) in variables.enumerate() {
         if at == 0 {
             roff.control("SH", ["ENVIRONMENT"]);
@@ -73,7 +82,10 @@ fn environment(command: &Command, roff: &mut Roff) {
         roff.control("TP", []);
         roff.text([bold(name.to_string_lossy())]);
         let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
-        let flag = argument.get_long().map(|flag| format!("; --{flag} takes precedence")).unwrap_or_default();
+        let flag = argument
+            .get_long()
+            .map(|flag| format!("; --{flag} takes precedence"))
+            .unwrap_or_default();
         roff.text([roman(format!("{help}{flag}"))]);
     }
 }
@@ -81,7 +93,8 @@ fn environment(command: &Command, roff: &mut Roff) {
 /// What the help says below the options, each part under the heading at which readers of manual pages look for it.
 fn from_the_help(command: &Command, roff: &mut Roff) {
     let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    let (codes, notes): (Vec<_>, Vec<_>) = after.lines().partition(|line| line.starts_with(EXIT_CODES));
+    let (codes, notes): (Vec<_>, Vec<_>) =
+        after.lines().partition(|line| line.starts_with(EXIT_CODES));
     for line in codes {
         roff.control("SH", ["EXIT STATUS"]);
         let meanings = line.trim_start_matches(EXIT_CODES).trim_end_matches('.').split("; ");

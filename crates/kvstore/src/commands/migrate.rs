@@ -30,7 +30,9 @@ impl Migrate {
         settings::check_environment()?;
         let settings = self.given.resolve()?;
         match settings.storage {
-            Storage::Embedded => anyhow::bail!("there is nothing to migrate: the storage is embedded; say --storage postgres"),
+            Storage::Embedded => anyhow::bail!(
+                "there is nothing to migrate: the storage is embedded; say --storage postgres"
+            ),
             Storage::Postgres => {}
         }
         let (ran, distributed) = if self.distribute {

@@ -88,9 +88,13 @@ enum Verb {
 
 /// Whether the answer was asked for as JSON: an error is then told as JSON too.
 pub(crate) fn wants_json(matches: &ArgMatches) -> bool {
-    let Some((_, verb)) = matches.subcommand_matches("archive").unwrap_or(matches).subcommand() else { return false };
+    let Some((_, verb)) = matches.subcommand_matches("archive").unwrap_or(matches).subcommand()
+    else {
+        return false;
+    };
     let form = verb.try_get_raw("output").ok().flatten().and_then(|mut forms| forms.next());
-    form.is_some_and(|form| form == "json") || verb.try_get_one::<bool>("json").is_ok_and(|json| json == Some(&true))
+    form.is_some_and(|form| form == "json")
+        || verb.try_get_one::<bool>("json").is_ok_and(|json| json == Some(&true))
 }
 
 /// The command line that is taken here and now: variables that are empty, or meant for others, are passed over, and a server that the
@@ -99,11 +103,15 @@ pub(crate) fn command() -> Command {
     let beside = Given::server_in_environment().map(|server| server.url.as_str());
     let adapt = |verb: Command| {
         verb.mut_args(|argument| match beside {
-            Some(url) if argument.get_id() == "url" => settings::without_unset_variable(argument).default_value(url),
+            Some(url) if argument.get_id() == "url" => {
+                settings::without_unset_variable(argument).default_value(url)
+            }
             _ => settings::without_unset_variable(argument),
         })
     };
-    Cli::command().mut_subcommands(|verb| if verb.get_name() == "archive" { verb.mut_subcommands(adapt) } else { adapt(verb) })
+    Cli::command().mut_subcommands(|verb| {
+        if verb.get_name() == "archive" { verb.mut_subcommands(adapt) } else { adapt(verb) }
+    })
 }
 
 /// Does what was typed.

@@ -76,7 +76,13 @@ impl Put {
             return Ok(Exit::Ok);
         }
         let done = if answer.created { "created" } else { "updated" };
-        writeln!(std::io::stdout(), "{done} {:?} version {} revision {}", self.key, answer.entry.version, answer.entry.revision)?;
+        writeln!(
+            std::io::stdout(),
+            "{done} {:?} version {} revision {}",
+            self.key,
+            answer.entry.version,
+            answer.entry.revision
+        )?;
         Ok(Exit::Ok)
     }
 
@@ -118,8 +124,10 @@ fn read_to_end(reader: impl Read) -> anyhow::Result<Bytes> {
 /// The type that a file's name says. Text gets none: it is shown as it is, and a type could make JSON of it, or hide its encoding.
 fn media_type_of(file: &Path, value: &[u8]) -> Option<MediaType> {
     let guess = mime_guess::from_path(file).first_raw()?;
-    let is_text = str::from_utf8(value).is_ok() && !guess.starts_with("image/") && guess != "application/pdf";
-    let says_nothing = guess.starts_with("text/") || [MediaType::JSON, "application/octet-stream"].contains(&guess);
+    let is_text =
+        str::from_utf8(value).is_ok() && !guess.starts_with("image/") && guess != "application/pdf";
+    let says_nothing = guess.starts_with("text/")
+        || [MediaType::JSON, "application/octet-stream"].contains(&guess);
     MediaType::new(guess).ok().filter(|_| !is_text && !says_nothing)
 }
 
@@ -128,7 +136,11 @@ fn parse_media_type(text: &str) -> Result<MediaType, String> {
 }
 
 fn parse_expiry(text: &str) -> Result<Expiry, String> {
-    if text == "keep" { Ok(Expiry::Keep) } else { parse_ttl(text).map(|ttl| Expiry::Set(Some(ttl))) }
+    if text == "keep" {
+        Ok(Expiry::Keep)
+    } else {
+        parse_ttl(text).map(|ttl| Expiry::Set(Some(ttl)))
+    }
 }
 
 fn parse_ttl(text: &str) -> Result<Ttl, String> {
@@ -141,10 +153,19 @@ mod tests {
 
     #[test]
     fn a_time_has_a_unit_or_is_in_seconds() {
-        for (text, seconds) in [("90", 90), ("90s", 90), ("5m", 300), ("12h", 43_200), ("30d", 2_592_000), ("1w", 604_800)] {
+        for (text, seconds) in [
+            ("90", 90),
+            ("90s", 90),
+            ("5m", 300),
+            ("12h", 43_200),
+            ("30d", 2_592_000),
+            ("1w", 604_800),
+        ] {
             assert_eq!(parse_ttl(text).map(Ttl::as_seconds), Ok(seconds), "{text}");
         }
-        for text in ["", "m", "0", "0m", "-5", "1.5h", "5 m", "5M", "99999999999999999999", "20000d"] {
+        for text in
+            ["", "m", "0", "0m", "-5", "1.5h", "5 m", "5M", "99999999999999999999", "20000d"]
+        {
             assert!(parse_ttl(text).is_err(), "{text} was taken");
         }
     }

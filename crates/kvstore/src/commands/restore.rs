@@ -11,9 +11,12 @@ use std::{
 use anyhow::ensure;
 use clap::Args;
 use indicatif::HumanBytes;
-use kvstore_archive::{ArchiveError, HistoryId, Moment, Wanted, is_archive, shell_word, time_text, writes_after};
+use kvstore_archive::{
+    ArchiveError, HistoryId, Moment, Wanted, is_archive, shell_word, time_text, writes_after,
+};
 use kvstore_embedded::{
-    ArchiveRestore, Restored, Tables, Tokens, archive_names, begin_restore, holds_store, last_record, restore_embedded, restore_point,
+    ArchiveRestore, Restored, Tables, Tokens, archive_names, begin_restore, holds_store,
+    last_record, restore_embedded, restore_point,
 };
 use kvstore_objects::Place;
 use kvstore_service::count_tokens;
@@ -89,7 +92,10 @@ pub(super) struct Restore {
 
 /// The place that an argument names. A path need not be text.
 pub(super) fn place_of(argument: &Path) -> anyhow::Result<Place> {
-    Ok(argument.to_str().filter(|text| !text.trim().is_empty()).map_or_else(|| Ok(argument.into()), str::parse)?)
+    Ok(argument
+        .to_str()
+        .filter(|text| !text.trim().is_empty())
+        .map_or_else(|| Ok(argument.into()), str::parse)?)
 }
 
 impl Restore {
@@ -103,7 +109,10 @@ impl Restore {
         let names_moment = self.at.is_some() || self.history.is_some();
         match place.directory() {
             Some(dir) if BackupDir::is_one(dir) => {
-                ensure!(!names_moment, "{place} is a backup, which holds one moment; --at and --history are for an archive");
+                ensure!(
+                    !names_moment,
+                    "{place} is a backup, which holds one moment; --at and --history are for an archive"
+                );
                 self.backup()
             }
             // An empty directory may be an archive that is not begun.
@@ -123,8 +132,17 @@ impl Restore {
         let dir = self.data_dir.display();
         let end = last_record(&self.data_dir).filter(|_| place.directory().is_none_or(is_archive));
         if let Some((end, store)) = end.zip(archive_names(&self.data_dir).first()) {
-            let comparison =
-                async { anyhow::Ok(writes_after(&archive::to_read(place)?, store, end, restore_point(&self.data_dir)).await?) };
+            let comparison = async {
+                anyhow::Ok(
+                    writes_after(
+                        &archive::to_read(place)?,
+                        store,
+                        end,
+                        restore_point(&self.data_dir),
+                    )
+                    .await?,
+                )
+            };
             match tokio::time::timeout(STALENESS_CHECK_MAX, comparison).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(missing) => missing.map_or(Ok(()), |missing| {
                     Err(anyhow::anyhow!(
@@ -141,7 +159,8 @@ impl Restore {
     fn backup(&self) -> anyhow::Result<Exit> {
         let backup = BackupDir::open(&self.from).map_err(Fatal::from)?;
         let (files, bytes) = (backup.manifest().files.len(), backup.manifest().bytes());
-        let mut progress = Progress::start(self.progress, Items::Nothing, Total::Bytes(bytes), Amount::default());
+        let mut progress =
+            Progress::start(self.progress, Items::Nothing, Total::Bytes(bytes), Amount::default());
         let mut copied = Amount::default();
         let restored = restore_embedded(&backup, &self.data_dir, self.tokens(), &mut |bytes| {
             copied.bytes += bytes;
@@ -151,41 +170,77 @@ impl Restore {
         let restored = restored.map_err(Fatal::from)?;
         let revision = restored.position.revision;
         let what = format!("revision {revision} ({files} files, {})", HumanBytes(bytes));
-        self.done(&what, json!({"revision": revision.0, "files": files, "bytes": bytes}), &restored, &backup.manifest().identity, None)
+        self.done(
+            &what,
+            json!({"revision": revision.0, "files": files, "bytes": bytes}),
+            &restored,
+            &backup.manifest().identity,
+            None,
+        )
     }
 
     async fn archive(&self, place: &Place) -> anyhow::Result<Exit> {
-        let mut progress = Progress::start(self.progress, Items::Nothing, Total::Unknown, Amount::default());
-        let downloaded = match download(place, Wanted { at: self.at, history: self.history }, &self.data_dir, &mut progress).await? {
-            Err(ArchiveError::Empty(place)) if self.if_new => return self.skipped(&format!("{place} holds no archive yet")),
+        let mut progress =
+            Progress::start(self.progress, Items::Nothing, Total::Unknown, Amount::default());
+        let downloaded = match download(
+            place,
+            Wanted { at: self.at, history: self.history },
+            &self.data_dir,
+            &mut progress,
+        )
+        .await?
+        {
+            Err(ArchiveError::Empty(place)) if self.if_new => {
+                return self.skipped(&format!("{place} holds no archive yet"));
+            }
             downloaded => downloaded.map_err(Fatal::from)?,
         };
-        let kvstore_archive::Restored { sink, history, point, missing, files, records, bytes, faults } = downloaded;
+        let kvstore_archive::Restored {
+            sink,
+            history,
+            point,
+            missing,
+            files,
+            records,
+            bytes,
+            faults,
+        } = downloaded;
         let restored = sink.finish(&point, self.tokens()).map_err(Fatal::from)?;
         for fault in faults {
             warn(&format!("{fault}; the restore did without it, and lacks nothing"))?;
         }
         for missing in missing {
-            warn(&format!("the restored store does not contain {missing}; to restore that history instead, use --history"))?;
+            warn(&format!(
+                "the restored store does not contain {missing}; to restore that history instead, use --history"
+            ))?;
         }
         let (revision, time) = (point.position.revision, time_text(point.position.stamp));
         match self.at {
             Some(Moment::Time(at)) if point.abandoned.is_none() && at > point.position.stamp => {
-                warn(&format!("the archive ends at {time}, before --at; if the store was written after that, those writes are missing"))?;
+                warn(&format!(
+                    "the archive ends at {time}, before --at; if the store was written after that, those writes are missing"
+                ))?;
             }
             Some(Moment::Revision(at)) if at != revision => {
-                warn(&format!("no state ends with revision {at}, so the last one before it was restored"))?;
+                warn(&format!(
+                    "no state ends with revision {at}, so the last one before it was restored"
+                ))?;
             }
             _ => {}
         }
-        let what = format!("revision {revision} of {time} ({files} files and {records} records of log, {})", HumanBytes(bytes));
+        let what = format!(
+            "revision {revision} of {time} ({files} files and {records} records of log, {})",
+            HumanBytes(bytes)
+        );
         let facts = json!({"revision": revision.0, "files": files, "bytes": bytes, "records": records, "time": time, "history": history.to_string()});
         self.done(&what, facts, &restored, &point.store, Some(place))
     }
 
     fn skipped(&self, reason: &str) -> anyhow::Result<Exit> {
         if self.answer.is_json() {
-            output::print_line(&json!({"restored": false, "reason": reason, "directory": self.data_dir.display().to_string()}))?;
+            output::print_line(
+                &json!({"restored": false, "reason": reason, "directory": self.data_dir.display().to_string()}),
+            )?;
         } else {
             writeln!(io::stdout(), "nothing to restore: {reason}")?;
         }
@@ -202,10 +257,18 @@ impl Restore {
         archive: Option<&Place>,
     ) -> anyhow::Result<Exit> {
         let (dir, identity) = (self.data_dir.display(), &restored.identity);
-        let tokens = restored.access_document.as_deref().filter(|_| !self.keep_tokens).map_or(Some(0), count_tokens);
+        let tokens = restored
+            .access_document
+            .as_deref()
+            .filter(|_| !self.keep_tokens)
+            .map_or(Some(0), count_tokens);
         if tokens != Some(0) {
-            let dropped = tokens.map_or("the API tokens were".into(), |count| counted(count as u64, "API token was", "API tokens were"));
-            warn(&format!("{dropped} dropped; to keep the existing tokens valid, restore again with --keep-tokens"))?;
+            let dropped = tokens.map_or("the API tokens were".into(), |count| {
+                counted(count as u64, "API token was", "API tokens were")
+            });
+            warn(&format!(
+                "{dropped} dropped; to keep the existing tokens valid, restore again with --keep-tokens"
+            ))?;
         }
         if let Some(members) = facts.as_object_mut().filter(|_| self.answer.is_json()) {
             let more = [
@@ -222,10 +285,19 @@ impl Restore {
         writeln!(io::stdout(), "restored {what} into {dir}")?;
         writeln!(io::stdout(), "it is a store of its own, {identity}, made from {made_from}")?;
         if fs::metadata(&self.data_dir)?.uid() == geteuid().as_raw() {
-            let archive = archive.map(|location| format!(" --archive {}", shell_word(&location.to_string()))).unwrap_or_default();
-            writeln!(io::stdout(), "start it with: kvstore serve --data-dir {}{archive}", shell_word(&dir.to_string()))?;
+            let archive = archive
+                .map(|location| format!(" --archive {}", shell_word(&location.to_string())))
+                .unwrap_or_default();
+            writeln!(
+                io::stdout(),
+                "start it with: kvstore serve --data-dir {}{archive}",
+                shell_word(&dir.to_string())
+            )?;
         } else {
-            writeln!(io::stdout(), "it belongs to the owner of that directory: start it as that user, or with: systemctl start kvstore")?;
+            writeln!(
+                io::stdout(),
+                "it belongs to the owner of that directory: start it as that user, or with: systemctl start kvstore"
+            )?;
         }
         if archive.is_some() {
             writeln!(
@@ -243,14 +315,21 @@ pub(super) async fn download(
     wanted: Wanted,
     data_dir: &Path,
     progress: &mut Progress,
-) -> anyhow::Result<Result<kvstore_archive::Restored<ArchiveRestore<impl Tables + use<>>>, ArchiveError>> {
+) -> anyhow::Result<
+    Result<kvstore_archive::Restored<ArchiveRestore<impl Tables + use<>>>, ArchiveError>,
+> {
     let (archive, mut copied) = (archive::to_read(location)?, Amount::default());
     let open = || anyhow::Ok(begin_restore(data_dir).map_err(Fatal::from)?);
-    let restored = kvstore_archive::restore(&archive, (wanted, SystemClock::default().wall()), open, &mut |reached| {
-        copied.bytes = reached.bytes;
-        progress.set_total(Total::Bytes(reached.bytes_expected));
-        progress.at(copied);
-    })
+    let restored = kvstore_archive::restore(
+        &archive,
+        (wanted, SystemClock::default().wall()),
+        open,
+        &mut |reached| {
+            copied.bytes = reached.bytes;
+            progress.set_total(Total::Bytes(reached.bytes_expected));
+            progress.at(copied);
+        },
+    )
     .await;
     progress.end(copied);
     restored.map_or_else(|error| error.downcast().map(Err), |restored| Ok(Ok(restored)))
@@ -265,6 +344,8 @@ fn is_bare(dir: &Path) -> bool {
     fs::read_dir(dir).into_iter().flatten().flatten().all(|file| {
         // The marker and the probes are files. A directory with that prefix is a scheduled backup.
         let is_own = |name: &str| name.starts_with("kvstore-") && file.path().is_file();
-        file.file_name().to_str().is_some_and(|name| name.starts_with('.') || is_own(name) || ["lost+found", "files"].contains(&name))
+        file.file_name().to_str().is_some_and(|name| {
+            name.starts_with('.') || is_own(name) || ["lost+found", "files"].contains(&name)
+        })
     })
 }

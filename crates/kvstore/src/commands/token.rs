@@ -47,7 +47,12 @@ struct Create {
     name: String,
 
     /// Comma-separated permissions to grant
-    #[arg(long, value_name = "PERMISSIONS", value_delimiter = ',', required_unless_present = "grant")]
+    #[arg(
+        long,
+        value_name = "PERMISSIONS",
+        value_delimiter = ',',
+        required_unless_present = "grant"
+    )]
     rights: Vec<Right>,
 
     /// Restrict the token to keys with this prefix (repeatable)
@@ -104,20 +109,41 @@ impl Token {
         match self.action {
             Action::Create(Create { name, rights, prefix, grant, ttl, rate, server }) => {
                 let rights = rights.into_iter().map(Right::name).collect();
-                let token = NewToken { name, rights, prefixes: prefix, ttl, requests_per_second: rate };
-                let made = server.client()?.create_token_with_grants(&token, &grant).await.map_err(explain)?;
+                let token =
+                    NewToken { name, rights, prefixes: prefix, ttl, requests_per_second: rate };
+                let made = server
+                    .client()?
+                    .create_token_with_grants(&token, &grant)
+                    .await
+                    .map_err(explain)?;
                 writeln!(out, "{}", escape(made.token.unwrap_or_default().as_bytes()))?;
             }
             Action::List(server) => {
                 for token in server.client()?.tokens().await.map_err(explain)? {
-                    let grants =
-                        if token.grants.is_empty() { vec![Grant { rights: token.rights, prefixes: token.prefixes }] } else { token.grants };
-                    writeln!(out, "{}", line(token.name, &grants, token.expires_at, token.requests_per_second))?;
+                    let grants = if token.grants.is_empty() {
+                        vec![Grant { rights: token.rights, prefixes: token.prefixes }]
+                    } else {
+                        token.grants
+                    };
+                    writeln!(
+                        out,
+                        "{}",
+                        line(token.name, &grants, token.expires_at, token.requests_per_second)
+                    )?;
                 }
             }
             Action::Show(server) => {
                 let access = server.client()?.access().await.map_err(explain)?;
-                writeln!(out, "{}", line(access.name, &access.grants, access.expires_at, access.requests_per_second))?;
+                writeln!(
+                    out,
+                    "{}",
+                    line(
+                        access.name,
+                        &access.grants,
+                        access.expires_at,
+                        access.requests_per_second
+                    )
+                )?;
             }
             Action::Revoke(Revoke { name, server }) => {
                 server.client()?.revoke_token(&name).await.map_err(explain)?;
@@ -129,21 +155,32 @@ impl Token {
 }
 
 fn parse_grant(text: &str) -> Result<Grant, String> {
-    let (rights, prefix) = text.split_once('=').map_or((text, None), |(rights, prefix)| (rights, Some(prefix)));
+    let (rights, prefix) =
+        text.split_once('=').map_or((text, None), |(rights, prefix)| (rights, Some(prefix)));
     // As from a variable that is not set: it must not become all keys.
     if prefix == Some("") {
         return Err("the prefix is empty; for all keys leave the = out".to_owned());
     }
-    let unknown = |name: &str| format!("{name:?} is none of read, write, admin and metrics; write a grant like read,write=team/");
-    let rights = rights.split(',').map(|name| Right::from_str(name, false).map(Right::name).map_err(|_| unknown(name)));
-    Ok(Grant { rights: rights.collect::<Result<_, _>>()?, prefixes: prefix.map(str::to_owned).into_iter().collect() })
+    let unknown = |name: &str| {
+        format!(
+            "{name:?} is none of read, write, admin and metrics; write a grant like read,write=team/"
+        )
+    };
+    let rights = rights
+        .split(',')
+        .map(|name| Right::from_str(name, false).map(Right::name).map_err(|_| unknown(name)));
+    Ok(Grant {
+        rights: rights.collect::<Result<_, _>>()?,
+        prefixes: prefix.map(str::to_owned).into_iter().collect(),
+    })
 }
 
 /// A token as tab-separated fields. Further grants come last, so that the first five fields are the same for every token.
 fn line(name: String, grants: &[Grant], expires_at: Option<String>, rate: Option<u32>) -> String {
     let mut grants = grants.iter().map(|grant| [grant.rights.join(","), grant.prefixes.join(",")]);
     let [rights, prefixes] = grants.next().unwrap_or_default();
-    let [expires_at, rate] = [expires_at, rate.map(|rate| rate.to_string())].map(|field| field.unwrap_or_else(|| "-".to_owned()));
+    let [expires_at, rate] = [expires_at, rate.map(|rate| rate.to_string())]
+        .map(|field| field.unwrap_or_else(|| "-".to_owned()));
     let fields = [name, rights, prefixes, expires_at, rate].into_iter().chain(grants.flatten());
     fields.map(|field| escape(field.as_bytes())).collect::<Vec<_>>().join("\t")
 }

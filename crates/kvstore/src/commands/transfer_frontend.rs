@@ -3,7 +3,9 @@
 use std::{io, pin::Pin, sync::Arc};
 
 use kvstore_client::ClientError;
-use kvstore_transfer::{Amount, BatchError, Frontend, Items, Messages, ProgressReporter, StopSignals, Total};
+use kvstore_transfer::{
+    Amount, BatchError, Frontend, Items, Messages, ProgressReporter, StopSignals, Total,
+};
 
 use crate::{
     client_args::server::{advised, explain},

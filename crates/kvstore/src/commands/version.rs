@@ -23,12 +23,17 @@ impl Version {
         let commit = COMMIT.filter(|commit| !commit.is_empty());
         if self.answer.is_json() {
             let formats = serde_json::json!({"data_directory": DATA_FORMAT, "api": "v1"});
-            let document = serde_json::json!({"version": version, "commit": commit, "formats": formats});
+            let document =
+                serde_json::json!({"version": version, "commit": commit, "formats": formats});
             writeln!(io::stdout(), "{document}")?;
             return Ok(Exit::Ok);
         }
         writeln!(io::stdout(), "kvstore {version}")?;
-        writeln!(io::stdout(), "commit {}", commit.unwrap_or("not told at build (KVSTORE_COMMIT)"))?;
+        writeln!(
+            io::stdout(),
+            "commit {}",
+            commit.unwrap_or("not told at build (KVSTORE_COMMIT)")
+        )?;
         writeln!(io::stdout(), "data directory format {DATA_FORMAT}, API v1")?;
         Ok(Exit::Ok)
     }

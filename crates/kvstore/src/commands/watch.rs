@@ -50,7 +50,11 @@ enum WatchForm {
 impl Watch {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         // Each failure comes here, to be reported; the next call pauses by itself.
-        let mut changes = self.server.client()?.with_retries(Retries::AtMost(0)).changes(self.prefix, self.keys_only, None);
+        let mut changes = self.server.client()?.with_retries(Retries::AtMost(0)).changes(
+            self.prefix,
+            self.keys_only,
+            None,
+        );
         if self.initial {
             changes = changes.from_beginning();
         }
@@ -63,11 +67,13 @@ impl Watch {
             match next {
                 Ok(news) => {
                     if changes.is_reset() {
-                        self.output.notice("reset", "changes were missed: all entries follow anew")?;
+                        self.output
+                            .notice("reset", "changes were missed: all entries follow anew")?;
                     }
                     if std::mem::take(&mut is_away) {
                         let missed = if changes.is_reset() { "" } else { "; nothing was missed" };
-                        self.output.notice("connected", &format!("the server answers again{missed}"))?;
+                        self.output
+                            .notice("connected", &format!("the server answers again{missed}"))?;
                     }
                     let mut out = io::stdout().lock();
                     for change in &news {
@@ -76,9 +82,15 @@ impl Watch {
                     out.flush()?;
                 }
                 // Where it never answered, the address is wrong.
-                Err(error) if (changes.cursor().is_some() || error.status().is_some()) && error.is_retryable() => {
+                Err(error)
+                    if (changes.cursor().is_some() || error.status().is_some())
+                        && error.is_retryable() =>
+                {
                     if !std::mem::replace(&mut is_away, true) {
-                        self.output.notice("disconnected", &format!("{error}; trying again until it answers"))?;
+                        self.output.notice(
+                            "disconnected",
+                            &format!("{error}; trying again until it answers"),
+                        )?;
                     }
                 }
                 Err(error) if error.status() == Some(410) => {
@@ -94,7 +106,11 @@ impl Watch {
 impl WatchForm {
     /// Tells on stderr of something that is no change.
     fn notice(self, event: &str, detail: &str) -> anyhow::Result<()> {
-        let line = if self == Self::Json { serde_json::json!({ "event": event, "detail": detail }).to_string() } else { detail.to_owned() };
+        let line = if self == Self::Json {
+            serde_json::json!({ "event": event, "detail": detail }).to_string()
+        } else {
+            detail.to_owned()
+        };
         Ok(writeln!(io::stderr(), "{line}")?)
     }
 
@@ -103,7 +119,10 @@ impl WatchForm {
         if self == Self::Plain {
             return Ok(match change {
                 Change::Put(entry) => {
-                    let value = entry.value.as_ref().map_or(String::new(), |value| format!("\t{}", escape(value)));
+                    let value = entry
+                        .value
+                        .as_ref()
+                        .map_or(String::new(), |value| format!("\t{}", escape(value)));
                     format!("put\t{}{value}", escape_key(&entry.key))
                 }
                 Change::Deleted(key, _) => format!("delete\t{}", escape_key(key)),
@@ -111,10 +130,13 @@ impl WatchForm {
             });
         }
         let gone = |kind, key: &Key, revision: &Revision| {
-            serde_json::to_string(key.as_str()).map(|key| format!("{{\"type\":\"{kind}\",\"key\":{key},\"revision\":{revision}}}"))
+            serde_json::to_string(key.as_str())
+                .map(|key| format!("{{\"type\":\"{kind}\",\"key\":{key},\"revision\":{revision}}}"))
         };
         let line = match change {
-            Change::Put(entry) => serde_json::to_string(entry)?.replacen('{', "{\"type\":\"put\",", 1),
+            Change::Put(entry) => {
+                serde_json::to_string(entry)?.replacen('{', "{\"type\":\"put\",", 1)
+            }
             Change::Deleted(key, revision) => gone("delete", key, revision)?,
             Change::Expired(key, revision) => gone("expire", key, revision)?,
         };

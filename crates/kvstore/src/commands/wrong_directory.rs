@@ -21,10 +21,15 @@ const DEPTH_MAX: usize = 2;
 /// `expected`: what the verb reads, as in "is not a kvstore backup or archive".
 pub(super) fn refusal(dir: &Path, expected: &str) -> Fatal {
     let reason = match fs::read_dir(dir) {
-        Ok(entries) => advice(dir, &entries.flatten().take(ENTRIES_MAX).map(|entry| entry.path()).collect::<Vec<_>>()),
+        Ok(entries) => advice(
+            dir,
+            &entries.flatten().take(ENTRIES_MAX).map(|entry| entry.path()).collect::<Vec<_>>(),
+        ),
         Err(error) => match error.kind() {
             ErrorKind::PermissionDenied => return permissions::refusal(dir, dir.to_owned()).into(),
-            ErrorKind::NotFound => "there is no such directory; correct its name, or mount it".into(),
+            ErrorKind::NotFound => {
+                "there is no such directory; correct its name, or mount it".into()
+            }
             ErrorKind::NotADirectory => "it is a file; name a directory".into(),
             _ => format!("it can't be listed: {error}"),
         },
@@ -34,10 +39,15 @@ pub(super) fn refusal(dir: &Path, expected: &str) -> Fatal {
 
 fn advice(dir: &Path, entries: &[PathBuf]) -> String {
     let real = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
-    if let Some(whole) = real.ancestors().skip(1).take(DEPTH_MAX).find(|above| is_restorable(above)) {
+    if let Some(whole) = real.ancestors().skip(1).take(DEPTH_MAX).find(|above| is_restorable(above))
+    {
         return format!("it is a part of one; name {}", whole.display());
     }
-    let mut inside: Vec<_> = entries.iter().filter(|entry| is_restorable(entry)).map(|entry| entry.display().to_string()).collect();
+    let mut inside: Vec<_> = entries
+        .iter()
+        .filter(|entry| is_restorable(entry))
+        .map(|entry| entry.display().to_string())
+        .collect();
     // The names of scheduled backups are times: the newest first.
     inside.sort_by(|one, other| other.cmp(one));
     match inside.len() {

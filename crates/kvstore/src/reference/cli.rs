@@ -32,8 +32,12 @@ const SETTINGS_INTRODUCTION: &str = "# Settings\n\n\
 
 #[test]
 fn commands_page_is_up_to_date() {
-    let mut page = format!("{COMMANDS_INTRODUCTION}## Exit codes\n\n{}", table(["Code", "Meaning"], exit_codes()));
-    page += "## Connection options\n\nAll commands that connect to a server accept these options.\n\n";
+    let mut page = format!(
+        "{COMMANDS_INTRODUCTION}## Exit codes\n\n{}",
+        table(["Code", "Meaning"], exit_codes())
+    );
+    page +=
+        "## Connection options\n\nAll commands that connect to a server accept these options.\n\n";
     page += &options_table(arguments_of::<Server>().iter());
     page += &format!("### Retries\n\n{RETRIES}");
     for command in built(Cli::command()).get_subcommands() {
@@ -46,15 +50,24 @@ fn commands_page_is_up_to_date() {
 fn settings_page_is_up_to_date() {
     let settings = arguments_of::<Settings>();
     let mut headings = Vec::new();
-    for heading in settings.iter().map(|setting| setting.get_help_heading().expect("every setting has a help heading")) {
+    for heading in settings
+        .iter()
+        .map(|setting| setting.get_help_heading().expect("every setting has a help heading"))
+    {
         if !headings.contains(&heading) {
             headings.push(heading);
         }
     }
     let mut page = SETTINGS_INTRODUCTION.to_owned();
     for heading in headings {
-        let rows = settings.iter().filter(|setting| setting.get_help_heading() == Some(heading)).map(setting_row);
-        page += &format!("## {heading}\n\n{}", table(["Flag", "Variable", "Name in file", "Default", "Description"], rows));
+        let rows = settings
+            .iter()
+            .filter(|setting| setting.get_help_heading() == Some(heading))
+            .map(setting_row);
+        page += &format!(
+            "## {heading}\n\n{}",
+            table(["Flag", "Variable", "Name in file", "Default", "Description"], rows)
+        );
     }
     assert_page("settings.md", &page);
 }
@@ -76,17 +89,25 @@ fn arguments_of<T: Args>() -> Vec<Arg> {
 /// Renders a command and its subcommands. Shared options are replaced with a link.
 fn command_section(command: &Command, heading_level: &str) -> String {
     let name = command.get_bin_name().unwrap();
-    let about = command.get_long_about().or(command.get_about()).expect("every command has a description").to_string();
+    let about = command
+        .get_long_about()
+        .or(command.get_about())
+        .expect("every command has a description")
+        .to_string();
     let mut section = format!("{heading_level} {name}\n\n{}\n\n", as_sentences(&about));
     let mut notes = Vec::new();
     if command.get_visible_aliases().next().is_some() {
         notes.push(format!("Aliases: {}.", code_list(command.get_visible_aliases())));
     }
     let mut options: Vec<_> = visible_arguments(command).collect();
-    for (shared, link) in
-        [(arguments_of::<Server>(), "[connection options](#connection-options)"), (arguments_of::<Settings>(), "[settings](settings.md)")]
-    {
-        if shared.iter().all(|argument| command.get_arguments().any(|own| own.get_id() == argument.get_id())) {
+    for (shared, link) in [
+        (arguments_of::<Server>(), "[connection options](#connection-options)"),
+        (arguments_of::<Settings>(), "[settings](settings.md)"),
+    ] {
+        if shared
+            .iter()
+            .all(|argument| command.get_arguments().any(|own| own.get_id() == argument.get_id()))
+        {
             options.retain(|own| shared.iter().all(|argument| own.get_id() != argument.get_id()));
             notes.push(format!("Accepts the {link}."));
         }
@@ -117,7 +138,8 @@ fn options_table<'a>(options: impl Iterator<Item = &'a Arg>) -> String {
 }
 
 fn setting_row(setting: &Arg) -> [String; 5] {
-    let (description, default) = description_and_default(setting, setting.get_long_help().or(setting.get_help()));
+    let (description, default) =
+        description_and_default(setting, setting.get_long_help().or(setting.get_help()));
     let flag = format!("`--{}`", setting.get_long().unwrap());
     let variable = code_list(setting.get_env().map(|name| name.display()));
     // A settings file cannot include another one.
@@ -126,7 +148,10 @@ fn setting_row(setting: &Arg) -> [String; 5] {
 }
 
 /// Returns the help with the possible values appended, and the default. Defaults that clap does not apply are part of the help text.
-fn description_and_default(argument: &Arg, help: Option<&clap::builder::StyledStr>) -> (String, String) {
+fn description_and_default(
+    argument: &Arg,
+    help: Option<&clap::builder::StyledStr>,
+) -> (String, String) {
     let mut help = help.expect("every argument has a help text").to_string();
     let mut default = String::new();
     let mut values = Vec::new();
@@ -141,17 +166,19 @@ fn description_and_default(argument: &Arg, help: Option<&clap::builder::StyledSt
     }
     let mut description = as_sentences(&help);
     if !values.is_empty() {
-        description += &format!(" Values: {}.", code_list(values.iter().map(|value| value.get_name())));
+        description +=
+            &format!(" Values: {}.", code_list(values.iter().map(|value| value.get_name())));
     }
     (description, default)
 }
 
 /// Joins the paragraphs of a help text, adding the period that the summary omits and formatting example commands as code.
 fn as_sentences(help: &str) -> String {
-    let sentences = help.split("\n\n").map(|paragraph| match paragraph.strip_prefix("For example: ") {
-        Some(example) => format!("For example: `{example}`."),
-        None => format!("{}.", paragraph.trim_end_matches('.')),
-    });
+    let sentences =
+        help.split("\n\n").map(|paragraph| match paragraph.strip_prefix("For example: ") {
+            Some(example) => format!("For example: `{example}`."),
+            None => format!("{}.", paragraph.trim_end_matches('.')),
+        });
     sentences.collect::<Vec<_>>().join(" ")
 }
 
@@ -164,8 +191,14 @@ fn exit_codes() -> Vec<[String; 2]> {
         _ => None,
     });
     let rows = variants.flatten().filter_map(|variant| {
-        let (_, syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(code), .. })) = variant.discriminant? else { return None };
-        let lines = variant.attrs.iter().filter_map(|attribute| string_literal(&attribute.meta.require_name_value().ok()?.value));
+        let (_, syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(code), .. })) =
+            variant.discriminant?
+        else {
+            return None;
+        };
+        let lines = variant.attrs.iter().filter_map(|attribute| {
+            string_literal(&attribute.meta.require_name_value().ok()?.value)
+        });
         Some([code.to_string(), lines.collect()])
     });
     let rows: Vec<_> = rows.collect();

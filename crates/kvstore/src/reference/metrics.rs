@@ -62,15 +62,23 @@ struct Call {
 
 impl Visit<'_> for Collector {
     fn visit_item_const(&mut self, item: &syn::ItemConst) {
-        if let Some(value) = string_literal(&item.expr).filter(|value| value.starts_with("kvstore_")) {
-            assert!(self.constants.insert(item.ident.to_string(), value).is_none(), "two metric constants are named {}", item.ident);
+        if let Some(value) =
+            string_literal(&item.expr).filter(|value| value.starts_with("kvstore_"))
+        {
+            assert!(
+                self.constants.insert(item.ident.to_string(), value).is_none(),
+                "two metric constants are named {}",
+                item.ident
+            );
         }
         visit::visit_item_const(self, item);
     }
 
     fn visit_macro(&mut self, call: &syn::Macro) {
         let name = call.path.segments.last().unwrap().ident.to_string();
-        if let Some(metric_type) = METRIC_TYPES.into_iter().find(|known| *known == name.trim_start_matches("describe_")) {
+        if let Some(metric_type) =
+            METRIC_TYPES.into_iter().find(|known| *known == name.trim_start_matches("describe_"))
+        {
             let arguments = call.parse_body_with(parse_arguments).unwrap();
             self.calls.push(Call { metric_type, is_description: name != metric_type, arguments });
         }
@@ -98,18 +106,25 @@ fn collect_metrics() -> BTreeMap<String, Metric> {
     let mut metrics = BTreeMap::<String, Metric>::new();
     for call in collector.calls {
         let name = match &call.arguments[0] {
-            Expr::Path(path) => collector.constants.get(&path.path.segments.last().unwrap().ident.to_string()).cloned(),
+            Expr::Path(path) => collector
+                .constants
+                .get(&path.path.segments.last().unwrap().ident.to_string())
+                .cloned(),
             other => string_literal(other),
         };
         let Some(name) = name else {
             // Names computed at run time are checked by the integration tests, which scrape a real server.
-            assert!(!call.is_description, "a description must name its metric with a literal or a constant");
+            assert!(
+                !call.is_description,
+                "a description must name its metric with a literal or a constant"
+            );
             continue;
         };
         let metric = metrics.entry(name).or_default();
         let mut literals = call.arguments[1..].iter().filter_map(string_literal);
         if call.is_description {
-            metric.type_and_description = literals.next().map(|description| (call.metric_type, description));
+            metric.type_and_description =
+                literals.next().map(|description| (call.metric_type, description));
         } else {
             metric.labels.extend(literals);
         }
@@ -118,8 +133,12 @@ fn collect_metrics() -> BTreeMap<String, Metric> {
 }
 
 fn section_of(name: &str) -> &'static str {
-    let prefixes = SECTIONS.iter().flat_map(|(title, prefixes)| prefixes.iter().map(move |prefix| (*title, *prefix)));
-    let longest = prefixes.filter(|(_, prefix)| name.starts_with(prefix)).max_by_key(|(_, prefix)| prefix.len());
+    let prefixes = SECTIONS
+        .iter()
+        .flat_map(|(title, prefixes)| prefixes.iter().map(move |prefix| (*title, *prefix)));
+    let longest = prefixes
+        .filter(|(_, prefix)| name.starts_with(prefix))
+        .max_by_key(|(_, prefix)| prefix.len());
     longest.unwrap_or_else(|| panic!("{name} matches no section")).0
 }
 
@@ -128,11 +147,21 @@ fn metrics_page_is_up_to_date() {
     let metrics = collect_metrics();
     let mut page = INTRODUCTION.to_owned();
     for (title, _) in SECTIONS {
-        let rows = metrics.iter().filter(|(name, _)| section_of(name) == *title).map(|(name, metric)| {
-            let (metric_type, description) = metric.type_and_description.clone().unwrap_or_else(|| panic!("{name} has no description"));
-            [format!("`{name}`"), metric_type.to_owned(), code_list(&metric.labels), description]
-        });
-        page += &format!("## {title}\n\n{}", table(["Metric", "Type", "Labels", "Description"], rows));
+        let rows =
+            metrics.iter().filter(|(name, _)| section_of(name) == *title).map(|(name, metric)| {
+                let (metric_type, description) = metric
+                    .type_and_description
+                    .clone()
+                    .unwrap_or_else(|| panic!("{name} has no description"));
+                [
+                    format!("`{name}`"),
+                    metric_type.to_owned(),
+                    code_list(&metric.labels),
+                    description,
+                ]
+            });
+        page +=
+            &format!("## {title}\n\n{}", table(["Metric", "Type", "Labels", "Description"], rows));
     }
     assert_page("metrics.md", &page);
 }

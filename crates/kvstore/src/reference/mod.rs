@@ -23,14 +23,26 @@ fn assert_page(name: &str, content: &str) {
     if std::env::var_os("UPDATE_REFERENCE").is_some() {
         fs::write(&path, &page).unwrap();
     }
-    assert!(fs::read_to_string(&path).unwrap() == page, "docs/reference/{name} is out of date. Run `make reference`.");
+    assert!(
+        fs::read_to_string(&path).unwrap() == page,
+        "docs/reference/{name} is out of date. Run `make reference`."
+    );
 }
 
 /// Renders a Markdown table followed by a blank line, or nothing if there are no rows.
-fn table<const N: usize>(columns: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let cell = |text: String| text.split_whitespace().collect::<Vec<_>>().join(" ").replace('|', "\\|");
-    let rows: String = rows.into_iter().map(|row| format!("| {} |\n", row.map(cell).join(" | "))).collect();
-    if rows.is_empty() { rows } else { format!("| {} |\n|{}\n{rows}\n", columns.join(" | "), "---|".repeat(N)) }
+fn table<const N: usize>(
+    columns: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let cell =
+        |text: String| text.split_whitespace().collect::<Vec<_>>().join(" ").replace('|', "\\|");
+    let rows: String =
+        rows.into_iter().map(|row| format!("| {} |\n", row.map(cell).join(" | "))).collect();
+    if rows.is_empty() {
+        rows
+    } else {
+        format!("| {} |\n|{}\n{rows}\n", columns.join(" | "), "---|".repeat(N))
+    }
 }
 
 /// Formats the items as comma-separated inline code.
@@ -40,8 +52,10 @@ fn code_list(items: impl IntoIterator<Item = impl std::fmt::Display>) -> String 
 
 /// Parses the files in `crates/*/src` that contain any of these strings.
 fn parse_sources(needles: &[&str]) -> Vec<syn::File> {
-    let children = |directory: &Path| fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    let mut pending: Vec<_> = children(&repository_root().join("crates")).map(|path| path.join("src")).collect();
+    let children =
+        |directory: &Path| fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let mut pending: Vec<_> =
+        children(&repository_root().join("crates")).map(|path| path.join("src")).collect();
     let mut files = Vec::new();
     while let Some(path) = pending.pop() {
         if path.is_dir() {

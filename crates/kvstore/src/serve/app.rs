@@ -23,8 +23,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    archive, banner, cluster, database, hangup::Hangup, nodes, redis_listener, shutdown::Signals, systemd, telemetry, tls::Encryption,
-    token_file,
+    archive, banner, cluster, database, hangup::Hangup, nodes, redis_listener, shutdown::Signals,
+    systemd, telemetry, tls::Encryption, token_file,
 };
 use crate::{
     error::Fatal,
@@ -47,10 +47,15 @@ const REDIS_FLAG: &str = "--redis-listen";
 pub(crate) fn serve(settings: Settings, unknown: &[String]) -> anyhow::Result<Exit> {
     telemetry::start_logs(&settings.log)?;
     for name in unknown {
-        tracing::warn!(name, "this variable is not a setting and is ignored; `kvstore serve --help` lists the settings");
+        tracing::warn!(
+            name,
+            "this variable is not a setting and is ignored; `kvstore serve --help` lists the settings"
+        );
     }
     if settings.names_cache_mode() {
-        tracing::warn!("the mode of the cache is ignored: there is one, which earlier versions called fenced");
+        tracing::warn!(
+            "the mode of the cache is ignored: there is one, which earlier versions called fenced"
+        );
     }
     resources::raise_open_files();
     resources::keep_files_private();
@@ -78,10 +83,14 @@ async fn run(mut settings: Settings, metrics: PrometheusHandle) -> anyhow::Resul
         match serve_store(&settings, &metrics, &shutdown).await? {
             Ended::Exit(exit) => return Ok(exit),
             // At the same address, also where the system had chosen the port.
-            Ended::Reopen(address, redis) => (settings.listen, settings.redis_listen) = (address, redis),
+            Ended::Reopen(address, redis) => {
+                (settings.listen, settings.redis_listen) = (address, redis)
+            }
         }
         // It may have been replaced since the start.
-        if let Some(token) = settings.token_file.as_deref().and_then(|path| settings::token_of_file(path).ok()) {
+        if let Some(token) =
+            settings.token_file.as_deref().and_then(|path| settings::token_of_file(path).ok())
+        {
             settings.token = Some(token);
         }
     }
@@ -94,21 +103,34 @@ enum Ended {
     Reopen(SocketAddr, Option<SocketAddr>),
 }
 
-async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: &CancellationToken) -> anyhow::Result<Ended> {
+async fn serve_store(
+    settings: &Settings,
+    metrics: &PrometheusHandle,
+    shutdown: &CancellationToken,
+) -> anyhow::Result<Ended> {
     // Taken before anything is made in the data directory, and listened on once there is something to answer with.
-    let socket = bind(settings.listen).map_err(|error| cant_listen("--listen", settings.listen, &error))?;
-    let redis_socket = settings.redis_listen.map(|at| bind(at).map_err(|error| cant_listen(REDIS_FLAG, at, &error))).transpose()?;
+    let socket =
+        bind(settings.listen).map_err(|error| cant_listen("--listen", settings.listen, &error))?;
+    let redis_socket = settings
+        .redis_listen
+        .map(|at| bind(at).map_err(|error| cant_listen(REDIS_FLAG, at, &error)))
+        .transpose()?;
     // Read before the store is opened, which may take minutes.
     let given = Encryption::given(settings)?;
     let archive = archive::of_settings(settings)?;
     let plan = MemoryPlan::from_mb(settings.memory_mb);
     let budget = Budget::new(plan.in_flight);
-    let Some(objection) = shutdown.run_until_cancelled(archive::objection(archive.as_ref(), settings)).await else {
+    let Some(objection) =
+        shutdown.run_until_cancelled(archive::objection(archive.as_ref(), settings)).await
+    else {
         return Ok(Ended::Exit(Exit::Ok));
     };
     let membership = cluster::membership(settings, given.as_ref(), objection?)?;
     let (store, links) = open_store(settings, plan, &budget.part(plan.answers), membership).await?;
-    let mut archiver = match shutdown.run_until_cancelled(archive::start(archive, settings, &*store, &budget)).await {
+    let mut archiver = match shutdown
+        .run_until_cancelled(archive::start(archive, settings, &*store, &budget))
+        .await
+    {
         Some(Ok(archiver)) => archiver,
         ended => {
             close(&*store).await?;
@@ -118,9 +140,14 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
     let mut serve_options = serve_options(settings);
     // The other half of the connections is for those who don't stay.
     let listeners_max = serve_options.connections.max() / 2;
-    let limits =
-        Limits { value_bytes_max: settings.max_value_bytes, body_bytes_max: settings.max_body_bytes, listeners_max, ..Limits::default() };
-    let mut service = Service::new(Arc::clone(&store), budget, limits).beside(nodes::watch(settings.other_nodes()?));
+    let limits = Limits {
+        value_bytes_max: settings.max_value_bytes,
+        body_bytes_max: settings.max_body_bytes,
+        listeners_max,
+        ..Limits::default()
+    };
+    let mut service = Service::new(Arc::clone(&store), budget, limits)
+        .beside(nodes::watch(settings.other_nodes()?));
     if let Some(archiver) = &archiver {
         service = service.with_archive(archiver.control());
     }
@@ -129,7 +156,9 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
     }
 
     // A node of a cluster has no others to ask until it serves.
-    service.learn_tokens(if links.is_some() { Consistency::Stale } else { Consistency::Linearizable }).await;
+    service
+        .learn_tokens(if links.is_some() { Consistency::Stale } else { Consistency::Linearizable })
+        .await;
     if settings.token.is_none() && service.known_tokens().are_there() {
         close(&*store).await?;
         let reason = "the store has tokens: without one of its own the server would let nobody in; start it with KVSTORE_TOKEN";
@@ -142,9 +171,13 @@ async fn serve_store(settings: &Settings, metrics: &PrometheusHandle, shutdown: 
     };
     let redis = redis_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let address = listener.local_addr().context("the listener has no address")?;
-    let options = ApiOptions { links, ..api_options(settings, address, telemetry::renderer(metrics.clone())) };
+    let options = ApiOptions {
+        links,
+        ..api_options(settings, address, telemetry::renderer(metrics.clone()))
+    };
     let app = App::new(service.clone(), options);
-    let encryption = given.map_or_else(|| Encryption::self_signed(settings, address), |given| Ok(Some(given)))?;
+    let encryption = given
+        .map_or_else(|| Encryption::self_signed(settings, address), |given| Ok(Some(given)))?;
     serve_options.tls = encryption.as_ref().map(Encryption::config);
     announce(settings, address, redis, encryption.as_ref());
 
@@ -224,7 +257,12 @@ fn follow_tokens(settings: &Settings, service: &Service, stop: &CancellationToke
 }
 
 /// Ends the serving after a signal: at once, or once the load balancer that probes the node had time to leave.
-async fn stop_on(shutdown: &CancellationToken, app: &App, drain: Duration, stop: &CancellationToken) -> Infallible {
+async fn stop_on(
+    shutdown: &CancellationToken,
+    app: &App,
+    drain: Duration,
+    stop: &CancellationToken,
+) -> Infallible {
     shutdown.cancelled().await;
     if app.leave() {
         let leaving = drain / 2;
@@ -260,7 +298,10 @@ async fn release(store: Arc<dyn Store>, data_dir: &std::path::Path) {
         }
         // Its threads are waited for; those of a cluster's node end a moment later.
         let _ = tokio::task::spawn_blocking(|| drop(store)).await;
-        while matches!(kvstore_embedded::identify(data_dir), Err(kvstore_storage::OpenError::InUse(_))) {
+        while matches!(
+            kvstore_embedded::identify(data_dir),
+            Err(kvstore_storage::OpenError::InUse(_))
+        ) {
             pause().await;
         }
     };
@@ -278,7 +319,11 @@ fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
 }
 
 /// Lets clients connect, or closes the store.
-async fn listen(socket: TcpSocket, (flag, address): (&str, SocketAddr), store: &dyn Store) -> Result<TcpListener, Fatal> {
+async fn listen(
+    socket: TcpSocket,
+    (flag, address): (&str, SocketAddr),
+    store: &dyn Store,
+) -> Result<TcpListener, Fatal> {
     match socket.listen(BACKLOG) {
         Ok(listener) => Ok(listener),
         Err(error) => {
@@ -289,13 +334,23 @@ async fn listen(socket: TcpSocket, (flag, address): (&str, SocketAddr), store: &
 }
 
 fn cant_listen(flag: &str, address: SocketAddr, error: &io::Error) -> Fatal {
-    Fatal::new(Exit::Listen, format!("can't listen on {address}: {error}; stop what uses it, or choose another with {flag}"))
+    Fatal::new(
+        Exit::Listen,
+        format!(
+            "can't listen on {address}: {error}; stop what uses it, or choose another with {flag}"
+        ),
+    )
 }
 
 /// A store; one of a cluster with what takes connections of the other nodes.
 type OpenStore = (Arc<dyn Store>, Option<TakeLink>);
 
-async fn open_store(settings: &Settings, memory: MemoryPlan, budget: &Budget, membership: Option<Membership>) -> anyhow::Result<OpenStore> {
+async fn open_store(
+    settings: &Settings,
+    memory: MemoryPlan,
+    budget: &Budget,
+    membership: Option<Membership>,
+) -> anyhow::Result<OpenStore> {
     match settings.storage {
         Storage::Embedded => open_data_dir(settings, memory, budget, membership).await,
         Storage::Postgres => Ok((database::open(settings, budget).await?, None)),
@@ -309,13 +364,18 @@ async fn open_data_dir(
     membership: Option<Membership>,
 ) -> anyhow::Result<OpenStore> {
     if settings.cache().is_some() {
-        tracing::warn!("REDIS_URL is set and not used: the embedded store has a cache of its own; Redis goes before PostgreSQL");
+        tracing::warn!(
+            "REDIS_URL is set and not used: the embedded store has a cache of its own; Redis goes before PostgreSQL"
+        );
     }
     let config = EmbeddedConfig {
         memory,
         budget: budget.clone(),
         free_space_floor_bytes: settings.free_space_floor_mb << 20,
-        changes_kept: ChangesKept { bytes: settings.changes_kept_mb << 20, age: Duration::from_secs(settings.changes_kept_hours * 3_600) },
+        changes_kept: ChangesKept {
+            bytes: settings.changes_kept_mb << 20,
+            age: Duration::from_secs(settings.changes_kept_hours * 3_600),
+        },
         archive_hold_bytes: settings.archive_place()?.map(|_| ARCHIVE_HOLD_BYTES_MAX),
         ..EmbeddedConfig::new(&settings.data_dir)
     };
@@ -331,9 +391,12 @@ async fn open_data_dir(
 
 async fn close(store: &dyn Store) -> Result<(), Fatal> {
     match store.shutdown().await {
-        Err(error @ StoreError::Unknown(_)) => {
-            Err(Fatal::new(Exit::StoreFailed, format!("stopped without waiting any longer: {error}; check the disk, then start again")))
-        }
+        Err(error @ StoreError::Unknown(_)) => Err(Fatal::new(
+            Exit::StoreFailed,
+            format!(
+                "stopped without waiting any longer: {error}; check the disk, then start again"
+            ),
+        )),
         Err(error) => {
             tracing::error!(%error, "the last flush failed; what was acknowledged is safe in the log");
             Ok(())
@@ -342,22 +405,27 @@ async fn close(store: &dyn Store) -> Result<(), Fatal> {
     }
 }
 
-fn api_options(settings: &Settings, address: SocketAddr, render_metrics: Arc<dyn Fn() -> String + Send + Sync>) -> ApiOptions {
+fn api_options(
+    settings: &Settings,
+    address: SocketAddr,
+    render_metrics: Arc<dyn Fn() -> String + Send + Sync>,
+) -> ApiOptions {
     ApiOptions {
         allowed_hosts: settings.allowed_hosts.clone(),
         listen: address,
         cors_origins: settings.cors_origins.clone(),
-        node_url: settings
-            .node_url
-            .clone()
-            .unwrap_or_else(|| format!("{}://{}/kv-store/v1", settings.scheme(), banner::reachable(address))),
+        node_url: settings.node_url.clone().unwrap_or_else(|| {
+            format!("{}://{}/kv-store/v1", settings.scheme(), banner::reachable(address))
+        }),
         render_metrics,
         ..ApiOptions::default()
     }
 }
 
 fn serve_options(settings: &Settings) -> ServeOptions {
-    let fit = usize::try_from(settings.memory_mb).unwrap_or(usize::MAX).saturating_mul(CONNECTIONS_PER_MB_MAX);
+    let fit = usize::try_from(settings.memory_mb)
+        .unwrap_or(usize::MAX)
+        .saturating_mul(CONNECTIONS_PER_MB_MAX);
     let max_connections = resources::connections_max(settings.max_connections).min(fit);
     ServeOptions {
         connections: ConnectionLimit::new(max_connections),
@@ -366,13 +434,20 @@ fn serve_options(settings: &Settings) -> ServeOptions {
     }
 }
 
-fn announce(settings: &Settings, address: SocketAddr, redis: Option<SocketAddr>, encryption: Option<&Encryption>) {
+fn announce(
+    settings: &Settings,
+    address: SocketAddr,
+    redis: Option<SocketAddr>,
+    encryption: Option<&Encryption>,
+) {
     let data = match settings.storage {
-        Storage::Embedded => std::path::absolute(&settings.data_dir).unwrap_or_else(|_| settings.data_dir.clone()).display().to_string(),
+        Storage::Embedded => std::path::absolute(&settings.data_dir)
+            .unwrap_or_else(|_| settings.data_dir.clone())
+            .display()
+            .to_string(),
         // The URL may hold a password.
-        Storage::Postgres => {
-            database::config(settings).map_or_else(|_| String::new(), |config| format!("PostgreSQL at {}", config.place()))
-        }
+        Storage::Postgres => database::config(settings)
+            .map_or_else(|_| String::new(), |config| format!("PostgreSQL at {}", config.place())),
     };
     let archive = settings.archive_place().ok().flatten();
     let banner = banner::Banner {

@@ -27,9 +27,13 @@ pub(crate) fn span_json(span: &Span) -> serde_json::Value {
 
 fn open(place: &Place) -> Result<Archive, Fatal> {
     // A relative directory is another one for a server that is started elsewhere.
-    let absolute = place.directory().and_then(|dir| std::path::absolute(dir).ok()).map(|dir| Place::from(&*dir));
+    let absolute = place
+        .directory()
+        .and_then(|dir| std::path::absolute(dir).ok())
+        .map(|dir| Place::from(&*dir));
     let place = absolute.as_ref().unwrap_or(place);
-    let objects = kvstore_objects::open(place, &object_access()).map_err(|error| Fatal::new(Exit::Error, error.to_string()))?;
+    let objects = kvstore_objects::open(place, &object_access())
+        .map_err(|error| Fatal::new(Exit::Error, error.to_string()))?;
     let archive = Archive::new(objects, &place.to_string());
     Ok(if absolute.is_some() { archive.in_directory() } else { archive })
 }
@@ -42,22 +46,37 @@ pub(crate) fn of_settings(settings: &Settings) -> anyhow::Result<Option<Archive>
 /// Refuses a directory that belongs to something else. It waits for the place, which may be a mount that hangs.
 pub(crate) fn check_place(settings: &Settings) -> Result<(), Fatal> {
     let place = settings.archive_place().ok().flatten();
-    let Some(place) = place.filter(|place| place.directory().is_some_and(|dir| is_taken(dir, &settings.data_dir))) else { return Ok(()) };
-    let reason =
-        format!("the archive {place} is, or lies in, a data directory or a backup; name a directory of its own, best on another disk");
+    let Some(place) = place
+        .filter(|place| place.directory().is_some_and(|dir| is_taken(dir, &settings.data_dir)))
+    else {
+        return Ok(());
+    };
+    let reason = format!(
+        "the archive {place} is, or lies in, a data directory or a backup; name a directory of its own, best on another disk"
+    );
     Err(Fatal::new(Exit::Error, reason))
 }
 
 fn is_taken(dir: &Path, data_dir: &Path) -> bool {
-    let in_own = fs::canonicalize(dir).ok().zip(fs::canonicalize(data_dir).ok()).is_some_and(|(dir, data_dir)| dir.starts_with(data_dir));
+    let in_own = fs::canonicalize(dir)
+        .ok()
+        .zip(fs::canonicalize(data_dir).ok())
+        .is_some_and(|(dir, data_dir)| dir.starts_with(data_dir));
     in_own || BackupDir::is_one(dir) || lies_within(&dir.join("files")).is_some()
 }
 
 /// Why this node must not form a new cluster: the place has an archive, so the cluster would serve an empty store in place of a lost one.
 /// Only the first start with a place waits for it.
-pub(crate) async fn objection(archive: Option<&Archive>, settings: &Settings) -> anyhow::Result<Option<String>> {
-    let is_new = |archive: &&Archive| kvstore_embedded::archive_place(&settings.data_dir).as_deref() != Some(archive.place());
-    let Some((archive, _)) = archive.filter(is_new).zip(settings.cluster()?) else { return Ok(None) };
+pub(crate) async fn objection(
+    archive: Option<&Archive>,
+    settings: &Settings,
+) -> anyhow::Result<Option<String>> {
+    let is_new = |archive: &&Archive| {
+        kvstore_embedded::archive_place(&settings.data_dir).as_deref() != Some(archive.place())
+    };
+    let Some((archive, _)) = archive.filter(is_new).zip(settings.cluster()?) else {
+        return Ok(None);
+    };
     match kvstore_archive::admits(archive, &[]).await {
         Ok(()) => Ok(None),
         Err(ArchiveError::OtherStore { place, written }) => Ok(Some(format!(
@@ -75,7 +94,11 @@ pub(crate) async fn start(
     store: &dyn Store,
     budget: &Budget,
 ) -> Result<Option<Archiver>, Fatal> {
-    let Some((archive, source)) = archive.and_then(|archive| Some((archive, store.archive_source()?))) else { return Ok(None) };
+    let Some((archive, source)) =
+        archive.and_then(|archive| Some((archive, store.archive_source()?)))
+    else {
+        return Ok(None);
+    };
     if archive.is_new_to(&*source) {
         check_place(settings)?;
     }

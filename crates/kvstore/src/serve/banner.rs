@@ -24,15 +24,23 @@ pub(crate) struct Banner<'a> {
 impl Banner<'_> {
     pub(crate) fn text(&self) -> String {
         let root = format!("{}://{}", self.scheme, reachable(self.address));
-        let token = if self.needs_token { " -H \"Authorization: Bearer $KVSTORE_TOKEN\"" } else { "" };
-        let file = self.to_be_trusted.map(|file| format!("'{}'", std::path::absolute(file).unwrap_or_else(|_| file.to_owned()).display()));
+        let token =
+            if self.needs_token { " -H \"Authorization: Bearer $KVSTORE_TOKEN\"" } else { "" };
+        let file = self.to_be_trusted.map(|file| {
+            format!("'{}'", std::path::absolute(file).unwrap_or_else(|_| file.to_owned()).display())
+        });
         let trust = file.as_ref().map(|file| format!(" --cacert {file}")).unwrap_or_default();
         let mut text = String::new();
         // Writing to a String can't fail.
         let _ = writeln!(text, "kvstore {} is serving", env!("CARGO_PKG_VERSION"));
         let _ = writeln!(text, "  API      {root}/kv-store/v1/");
         if let Some(address) = self.redis {
-            let _ = writeln!(text, "  Redis    {}://{}", self.scheme.replace("http", "redis"), reachable(address));
+            let _ = writeln!(
+                text,
+                "  Redis    {}://{}",
+                self.scheme.replace("http", "redis"),
+                reachable(address)
+            );
         }
         let _ = writeln!(text, "  browse   {root}/kv-store/admin/");
         let _ = writeln!(text, "  docs     {root}/   schema {root}/kv-store/schema/");

@@ -22,13 +22,24 @@ pub(crate) fn membership(
         let clients = Arc::clone(&clients);
         Box::pin(async move { clients.link(&url).await })
     });
-    let (secret, secret_also) = (settings.cluster_secret.clone().unwrap_or_default(), settings.cluster_secret_also.clone());
+    let (secret, secret_also) =
+        (settings.cluster_secret.clone().unwrap_or_default(), settings.cluster_secret_also.clone());
     let weak_secret = settings.weak_secret();
     if let Some(reason) = &weak_secret {
-        tracing::warn!(reason, "the cluster's secret is short: no new cluster is formed with it, and a running one should change it");
+        tracing::warn!(
+            reason,
+            "the cluster's secret is short: no new cluster is formed with it, and a running one should change it"
+        );
     }
     let objection = weak_secret.or(objection);
-    Ok(Some(Membership { nodes, secret, secret_also, objection, listener_problem: certificate.map(Encryption::expiry), connect }))
+    Ok(Some(Membership {
+        nodes,
+        secret,
+        secret_also,
+        objection,
+        listener_problem: certificate.map(Encryption::expiry),
+        connect,
+    }))
 }
 
 /// The error to exit with if a cluster node failed because its data is corrupt. A restart would fail in the same way.
@@ -39,7 +50,10 @@ pub(crate) fn corruption(store: &dyn Store, reason: &str) -> Option<Fatal> {
         "this node's data is corrupt: {reason}. Check the disk. If the other nodes serve, move this node's data directory away, start the node \
          with an empty one, and run `kvstore cluster replace {id:016x} URL`"
     );
-    tracing::error!(reason, "this node exits because its data is corrupt; replace it with `kvstore cluster replace`");
+    tracing::error!(
+        reason,
+        "this node exits because its data is corrupt; replace it with `kvstore cluster replace`"
+    );
     Some(Fatal::new(Exit::Damaged, message))
 }
 
@@ -54,7 +68,9 @@ impl Clients {
         let known = self.known.lock().get(url).cloned();
         let client = known.map_or_else(|| self.client(url), Ok)?;
         let linked = match client.link().await {
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => self.link_encrypted(url).await,
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                self.link_encrypted(url).await
+            }
             linked => linked.map(|stream| (client, stream)),
         };
         let (client, stream) = linked.inspect_err(|_| {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use kvstore_postgres::{
-    CacheConfig, DatabaseFacts, DatabaseParts, Distributed, Migrate, PostgresConfig, distribute_postgres, examine_postgres,
-    migrate_postgres, open_cached, open_postgres,
+    CacheConfig, DatabaseFacts, DatabaseParts, Distributed, Migrate, PostgresConfig,
+    distribute_postgres, examine_postgres, migrate_postgres, open_cached, open_postgres,
 };
 use kvstore_storage::{Budget, OpenError, Store};
 
@@ -20,21 +20,30 @@ pub(crate) async fn open(settings: &Settings, budget: &Budget) -> anyhow::Result
     let mut config = config(settings)?;
     config.budget = budget.clone();
     let store = open_postgres(config).await.map_err(|error| refused(settings, &error))?;
-    let cache = CacheConfig { budget: budget.clone(), ..settings.cache().unwrap_or_else(CacheConfig::none) };
+    let cache = CacheConfig {
+        budget: budget.clone(),
+        ..settings.cache().unwrap_or_else(CacheConfig::none)
+    };
     Ok(open_cached(store, &cache).map_err(Fatal::from)?)
 }
 
 /// Makes or changes the tables of the database that the settings name. Says how many migrations ran.
 pub(crate) fn migrate(settings: &Settings) -> anyhow::Result<usize> {
     let config = config(settings)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("the runtime can't be started")?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("the runtime can't be started")?;
     Ok(runtime.block_on(migrate_postgres(config)).map_err(|error| refused(settings, &error))?)
 }
 
 /// The same, and shards the table of entries.
 pub(crate) fn distribute(settings: &Settings) -> anyhow::Result<(usize, Distributed)> {
     let config = config(settings)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("the runtime can't be started")?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("the runtime can't be started")?;
     Ok(runtime.block_on(distribute_postgres(config)).map_err(|error| refused(settings, &error))?)
 }
 

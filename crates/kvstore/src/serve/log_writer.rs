@@ -25,7 +25,8 @@ pub(crate) fn write(text: &[u8]) {
     // A pipe that can be written to has room for one such part.
     let is_written = text.chunks(PIPE_BUF).all(|part| {
         let wait = if IS_STUCK.load(Ordering::Relaxed) { NOT_AT_ALL } else { WAIT_MAX };
-        let has_room = poll(&mut [PollFd::new(&io::stderr(), PollFlags::OUT)], Some(&wait)) != Ok(0);
+        let has_room =
+            poll(&mut [PollFd::new(&io::stderr(), PollFlags::OUT)], Some(&wait)) != Ok(0);
         IS_STUCK.store(!has_room, Ordering::Relaxed);
         has_room && stderr.write_all(part).is_ok()
     });

@@ -17,7 +17,8 @@ pub(crate) fn watch(clients: Vec<Client>) -> OtherNodes {
         others = clients.len(),
         "PostgreSQL replicates the data, and kvstore nothing: the nodes of REPLICA_NODES are only asked for their health"
     );
-    let nodes = OtherNodes::new(clients.iter().map(|client| format!("{}/kv-store/v1", client.url())));
+    let nodes =
+        OtherNodes::new(clients.iter().map(|client| format!("{}/kv-store/v1", client.url())));
     for (at, client) in clients.into_iter().enumerate() {
         tokio::spawn(ask(nodes.clone(), at, client));
     }
@@ -45,13 +46,18 @@ async fn answer(client: &Client) -> (NodeState, String) {
     let asked = timeout(Duration::from_millis(OTHER_NODE_ANSWER_MS_MAX), client.readiness()).await;
     match asked {
         Ok(Ok(told)) => match StoreState::named(&told.state) {
-            Some(state) if !told.ready && NodeState::Told(state).serves() => {
-                (NodeState::Told(StoreState::Unreachable), "it could not read from its database in time".into())
+            Some(state) if !told.ready && NodeState::Told(state).serves() => (
+                NodeState::Told(StoreState::Unreachable),
+                "it could not read from its database in time".into(),
+            ),
+            Some(state) if told.ready == NodeState::Told(state).serves() => {
+                (NodeState::Told(state), "its own word".into())
             }
-            Some(state) if told.ready == NodeState::Told(state).serves() => (NodeState::Told(state), "its own word".into()),
             _ => (NodeState::Foreign, format!("it says {:?}", told.state)),
         },
-        Ok(Err(error @ (ClientError::Connect { .. } | ClientError::Interrupted { .. }))) => (NodeState::Silent, error.to_string()),
+        Ok(Err(error @ (ClientError::Connect { .. } | ClientError::Interrupted { .. }))) => {
+            (NodeState::Silent, error.to_string())
+        }
         Ok(Err(error)) => (NodeState::Foreign, error.to_string()),
         Err(_) => (NodeState::Silent, "it does not answer in time".into()),
     }

@@ -15,6 +15,7 @@ pub(crate) fn serve(
 ) -> impl Future<Output = usize> + use<> {
     let tls = http.tls.clone().map(|config| Tls { config, handshake_timeout: http.header_timeout });
     let options = ListenerOptions { connections: http.connections.clone(), drain: http.drain, tls };
-    let serving = listener.map(|listener| kvstore_resp::serve(listener, service.clone(), options, stop.clone()));
+    let serving = listener
+        .map(|listener| kvstore_resp::serve(listener, service.clone(), options, stop.clone()));
     async move { if let Some(serving) = serving { serving.await } else { 0 } }
 }

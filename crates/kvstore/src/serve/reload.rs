@@ -26,7 +26,13 @@ impl Reloads {
         let content = fingerprint(&files);
         let mut ticks = interval(Duration::from_millis(RELOAD_POLL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Ok(Self { files, hangup: signal(SignalKind::hangup())?, ticks, polled: content, loaded: content })
+        Ok(Self {
+            files,
+            hangup: signal(SignalKind::hangup())?,
+            ticks,
+            polled: content,
+            loaded: content,
+        })
     }
 
     /// Waits for the next reason to read them. A change counts once two polls agree: files are replaced one after the other.

@@ -31,7 +31,10 @@ pub(crate) fn notify_ready() -> io::Result<()> {
 pub(crate) fn logs_to_journal() -> bool {
     static TO_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
         let stream = settings::journal_stream();
-        stream.is_some_and(|stream| fstat(io::stderr()).is_ok_and(|file| stream == *format!("{}:{}", file.st_dev, file.st_ino)))
+        stream.is_some_and(|stream| {
+            fstat(io::stderr())
+                .is_ok_and(|file| stream == *format!("{}:{}", file.st_dev, file.st_ino))
+        })
     });
     *TO_JOURNAL
 }

@@ -10,10 +10,13 @@ use tracing_subscriber::EnvFilter;
 use crate::{resources, serve::log_writer::LogWriter};
 
 /// From the answer of a cache to a write that waits for a slow disk.
-const LATENCY_BUCKETS_SECONDS: &[f64] =
-    &[0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
+const LATENCY_BUCKETS_SECONDS: &[f64] = &[
+    0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
+    5.0, 10.0, 30.0,
+];
 /// Batches in a commit group, up to the limit of a group.
-const GROUP_BUCKETS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 1_024.0, 4_096.0];
+const GROUP_BUCKETS: &[f64] =
+    &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 1_024.0, 4_096.0];
 /// Histograms keep each sample until the upkeep sorts it into its bucket: this bounds their memory.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 
@@ -36,25 +39,46 @@ pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
 /// The cluster used to be a module of `kvstore_embedded`, and existing filters must keep matching its log events. If several directives
 /// have the same target, the last one wins. The result therefore lists the more specific target last, and belongs in front of `filter`.
 fn cluster_aliases(filter: &str) -> String {
-    let suffixes = ["kvstore_embedded", "kvstore_embedded::cluster"]
-        .into_iter()
-        .flat_map(|target| filter.split(',').filter_map(move |directive| directive.strip_prefix(target)));
-    suffixes.filter(|suffix| suffix.is_empty() || suffix.starts_with('=')).map(|suffix| format!("kvstore_cluster{suffix},")).collect()
+    let suffixes =
+        ["kvstore_embedded", "kvstore_embedded::cluster"].into_iter().flat_map(|target| {
+            filter.split(',').filter_map(move |directive| directive.strip_prefix(target))
+        });
+    suffixes
+        .filter(|suffix| suffix.is_empty() || suffix.starts_with('='))
+        .map(|suffix| format!("kvstore_cluster{suffix},"))
+        .collect()
 }
 
 /// Starts counting. The handle gives the text of `/metrics`.
 pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
     let handle = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), LATENCY_BUCKETS_SECONDS)
-        .and_then(|builder| builder.set_buckets_for_metric(Matcher::Suffix("_group_batches".into()), GROUP_BUCKETS))
+        .and_then(|builder| {
+            builder.set_buckets_for_metric(Matcher::Suffix("_group_batches".into()), GROUP_BUCKETS)
+        })
         .and_then(PrometheusBuilder::install_recorder)
         .context("the metrics recorder can't be started")?;
     kvstore_storage::describe_metrics();
-    metrics::describe_gauge!("process_resident_memory_bytes", metrics::Unit::Bytes, "Resident memory of the process.");
-    metrics::describe_counter!("kvstore_log_lines_lost_total", "Log lines dropped because stderr was no longer being read.");
-    metrics::describe_gauge!("kvstore_build_info", "Always 1. The label contains the server version.");
-    metrics::describe_gauge!("process_start_time_seconds", metrics::Unit::Seconds, "Unix time at which the process started.");
-    metrics::gauge!("process_start_time_seconds").set(SystemClock::default().wall().whole_seconds() as f64);
+    metrics::describe_gauge!(
+        "process_resident_memory_bytes",
+        metrics::Unit::Bytes,
+        "Resident memory of the process."
+    );
+    metrics::describe_counter!(
+        "kvstore_log_lines_lost_total",
+        "Log lines dropped because stderr was no longer being read."
+    );
+    metrics::describe_gauge!(
+        "kvstore_build_info",
+        "Always 1. The label contains the server version."
+    );
+    metrics::describe_gauge!(
+        "process_start_time_seconds",
+        metrics::Unit::Seconds,
+        "Unix time at which the process started."
+    );
+    metrics::gauge!("process_start_time_seconds")
+        .set(SystemClock::default().wall().whole_seconds() as f64);
     metrics::counter!("kvstore_log_lines_lost_total").absolute(0);
     metrics::gauge!("kvstore_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
     Ok(handle)
@@ -90,7 +114,10 @@ mod tests {
             ("info", ""),
             ("warn,kvstore_embedded", "kvstore_cluster,"),
             ("warn,kvstore_embedded::rocksdb=debug", ""),
-            ("kvstore_embedded::cluster=debug,kvstore_embedded=off", "kvstore_cluster=off,kvstore_cluster=debug,"),
+            (
+                "kvstore_embedded::cluster=debug,kvstore_embedded=off",
+                "kvstore_cluster=off,kvstore_cluster=debug,",
+            ),
         ] {
             assert_eq!(cluster_aliases(filter), aliases, "for {filter:?}");
         }

@@ -50,12 +50,19 @@ impl Encryption {
     ///
     /// # Errors
     /// It can't be made.
-    pub(crate) fn self_signed(settings: &Settings, address: SocketAddr) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn self_signed(
+        settings: &Settings,
+        address: SocketAddr,
+    ) -> anyhow::Result<Option<Self>> {
         if !settings.tls_self_signed {
             return Ok(None);
         }
-        let made =
-            SelfSigned::in_folder(&settings.data_dir.join(FOLDER), &addresses(address), host_name()).map_err(|error| anyhow!(error))?;
+        let made = SelfSigned::in_folder(
+            &settings.data_dir.join(FOLDER),
+            &addresses(address),
+            host_name(),
+        )
+        .map_err(|error| anyhow!(error))?;
         if made.is_new {
             tracing::info!(certificate = %made.certificate.display(), "a self-signed certificate was made");
         }
@@ -63,7 +70,8 @@ impl Encryption {
     }
 
     fn start(certificate: &Path, key: &Path, is_self_signed: bool) -> anyhow::Result<Self> {
-        let reloads = Reloads::of(vec![certificate.to_owned(), key.to_owned()]).context("signals can't be caught")?;
+        let reloads = Reloads::of(vec![certificate.to_owned(), key.to_owned()])
+            .context("signals can't be caught")?;
         let identity = Arc::new(Identity::read(certificate, key).map_err(|error| anyhow!(error))?);
         let mut upkeep = JoinSet::new();
         upkeep.spawn(look_after(Arc::clone(&identity), reloads));
@@ -80,7 +88,9 @@ impl Encryption {
     pub(crate) fn expiry(&self) -> ListenerProblem {
         let identity = Arc::clone(&self.identity);
         let problem = "its TLS certificate has expired, and clients refuse it; replace the file";
-        Arc::new(move || matches!(identity.remaining(), Remaining::Nothing).then(|| problem.to_owned()))
+        Arc::new(move || {
+            matches!(identity.remaining(), Remaining::Nothing).then(|| problem.to_owned())
+        })
     }
 
     /// The file that clients have to be given, where no authority vouches for this server.
@@ -91,7 +101,8 @@ impl Encryption {
 
 /// Where the certificate of a server with these settings is, if it has one.
 pub(crate) fn certificate_file(settings: &Settings) -> Option<PathBuf> {
-    let self_signed = settings.tls_self_signed.then(|| settings.data_dir.join(FOLDER).join(CERTIFICATE));
+    let self_signed =
+        settings.tls_self_signed.then(|| settings.data_dir.join(FOLDER).join(CERTIFICATE));
     settings.certificate().map(|(certificate, _)| certificate.to_owned()).or(self_signed)
 }
 
@@ -106,9 +117,12 @@ fn addresses(address: SocketAddr) -> Vec<String> {
 
 fn host_name() -> Option<String> {
     // In a sandbox one of them may be out of reach.
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| fs::read_to_string("/etc/hostname")).unwrap_or_default();
+    let host = fs::read_to_string("/proc/sys/kernel/hostname")
+        .or_else(|_| fs::read_to_string("/etc/hostname"))
+        .unwrap_or_default();
     let host = host.trim();
-    let is_name = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
+    let is_name = !host.is_empty()
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
     (is_name && host != "localhost").then(|| host.to_ascii_lowercase())
 }
 
@@ -145,8 +159,12 @@ fn warn(identity: &Identity) -> bool {
     let certificate = identity.file().display();
     match identity.remaining() {
         Remaining::Enough { .. } => return false,
-        Remaining::Little { days } => tracing::warn!(%certificate, days, "the TLS certificate ends soon; replace the file"),
-        Remaining::Nothing => tracing::warn!(%certificate, "the TLS certificate has expired, and clients refuse it; replace the file"),
+        Remaining::Little { days } => {
+            tracing::warn!(%certificate, days, "the TLS certificate ends soon; replace the file")
+        }
+        Remaining::Nothing => {
+            tracing::warn!(%certificate, "the TLS certificate has expired, and clients refuse it; replace the file")
+        }
     }
     true
 }

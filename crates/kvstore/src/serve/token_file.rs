@@ -16,7 +16,9 @@ pub(crate) async fn follow(path: PathBuf, service: Service) {
                 service.known_tokens().set_own(&token);
                 tracing::info!(path = %path.display(), "the token was read again");
             }
-            Err(error) => tracing::error!(error = format!("{error:#}"), "the token stays as it was"),
+            Err(error) => {
+                tracing::error!(error = format!("{error:#}"), "the token stays as it was")
+            }
         }
     }
 }

@@ -30,7 +30,9 @@ impl Settings {
             ("archive_every", self.archive_every.is_some()),
             ("archive_keep", self.archive_keep.is_some()),
         ];
-        let Some((name, _)) = given.into_iter().find(|(_, is_given)| *is_given) else { return Ok(()) };
+        let Some((name, _)) = given.into_iter().find(|(_, is_given)| *is_given) else {
+            return Ok(());
+        };
         match self.storage {
             Storage::Embedded => {}
             Storage::Postgres => {
@@ -39,13 +41,24 @@ impl Settings {
                 )
             }
         }
-        ensure!(self.archive_place()?.is_some(), "{name} is set, and there is no archive without a place: give --archive");
+        ensure!(
+            self.archive_place()?.is_some(),
+            "{name} is set, and there is no archive without a place: give --archive"
+        );
         ensure!(self.archive_every != Some(0), "archive_every is 0; give at least 1 second");
-        ensure!(self.archive_every.is_none_or(|seconds| seconds <= 86_400), "archive_every is more than a day; --backup-dir is for that");
+        ensure!(
+            self.archive_every.is_none_or(|seconds| seconds <= 86_400),
+            "archive_every is more than a day; --backup-dir is for that"
+        );
         if let Some(seconds) = self.archive_keep.filter(|seconds| *seconds < 3_600) {
-            bail!("archive_keep is {seconds} seconds; give an hour or more, with its unit, such as 7d");
+            bail!(
+                "archive_keep is {seconds} seconds; give an hour or more, with its unit, such as 7d"
+            );
         }
-        ensure!(self.archive_keep.is_none_or(|seconds| seconds <= 36_600 * 86_400), "archive_keep is more than a hundred years");
+        ensure!(
+            self.archive_keep.is_none_or(|seconds| seconds <= 36_600 * 86_400),
+            "archive_keep is more than a hundred years"
+        );
         Ok(())
     }
 }

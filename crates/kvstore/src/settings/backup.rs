@@ -26,18 +26,35 @@ impl Settings {
             ("backup_every", self.backup_every.is_some()),
             ("backup_keep", self.backup_keep.is_some()),
         ];
-        let Some((name, _)) = given.into_iter().find(|(_, is_given)| *is_given) else { return Ok(()) };
+        let Some((name, _)) = given.into_iter().find(|(_, is_given)| *is_given) else {
+            return Ok(());
+        };
         match self.storage {
             Storage::Embedded => {}
             Storage::Postgres => bail!(
                 "{name} is set, and the storage is postgres: its files are the database's; unset it, and back up with pg_basebackup or pg_dump"
             ),
         }
-        ensure!(self.backup_dir.is_some(), "{name} is set, and no backups are made without a directory: give --backup-dir");
-        ensure!(self.backup_dir.as_ref().is_some_and(|dir| !dir.as_os_str().is_empty()), "backup_dir is empty; name a directory");
-        ensure!(self.backup_every != Some(0), "backup_every is 0; give at least 1 second, or leave backup_dir out for no backups");
-        ensure!(self.backup_every.is_none_or(|seconds| seconds <= 366 * 86_400), "backup_every is more than a year");
-        ensure!(self.backup_keep != Some(0), "backup_keep is 0; the last sound backup is always kept, so give at least 1");
+        ensure!(
+            self.backup_dir.is_some(),
+            "{name} is set, and no backups are made without a directory: give --backup-dir"
+        );
+        ensure!(
+            self.backup_dir.as_ref().is_some_and(|dir| !dir.as_os_str().is_empty()),
+            "backup_dir is empty; name a directory"
+        );
+        ensure!(
+            self.backup_every != Some(0),
+            "backup_every is 0; give at least 1 second, or leave backup_dir out for no backups"
+        );
+        ensure!(
+            self.backup_every.is_none_or(|seconds| seconds <= 366 * 86_400),
+            "backup_every is more than a year"
+        );
+        ensure!(
+            self.backup_keep != Some(0),
+            "backup_keep is 0; the last sound backup is always kept, so give at least 1"
+        );
         Ok(())
     }
 }

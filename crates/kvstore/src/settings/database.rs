@@ -28,7 +28,11 @@ impl Settings {
 
     pub(super) fn check_database(&self) -> anyhow::Result<()> {
         let parts = self.given_of_database();
-        ensure!(self.database_connections >= 2, "database_connections is {}; give at least 2", self.database_connections);
+        ensure!(
+            self.database_connections >= 2,
+            "database_connections is {}; give at least 2",
+            self.database_connections
+        );
         ensure!(
             self.database_pooling.parse::<Pooling>().is_ok(),
             "database_pooling is {:?}; give --database-pooling (KVSTORE_DATABASE_POOLING) as `session` or `transaction`",
@@ -37,13 +41,21 @@ impl Settings {
         match self.storage {
             Storage::Postgres => {}
             Storage::Embedded => {
-                let given = self.database_url.as_ref().map(|_| "KVSTORE_DATABASE_URL").or(parts.first().copied());
+                let given = self
+                    .database_url
+                    .as_ref()
+                    .map(|_| "KVSTORE_DATABASE_URL")
+                    .or(parts.first().copied());
                 let Some(name) = given else { return Ok(()) };
-                bail!("{name} is set, and the storage is embedded; unset it, or serve from the database with --storage postgres");
+                bail!(
+                    "{name} is set, and the storage is embedded; unset it, or serve from the database with --storage postgres"
+                );
             }
         }
         if let (Some(_), Some(part)) = (&self.database_url, parts.first()) {
-            bail!("both KVSTORE_DATABASE_URL and {part} are set: give the database as a URL or in parts");
+            bail!(
+                "both KVSTORE_DATABASE_URL and {part} are set: give the database as a URL or in parts"
+            );
         }
         ensure!(
             self.database_url.is_some() || !parts.is_empty(),

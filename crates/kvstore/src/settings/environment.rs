@@ -26,7 +26,10 @@ pub(super) const NEVER_EMPTY: &[(&str, &str)] = &[
 /// An argument without its variable, where that one is there and gives nothing: empty, as Compose passes one that is not set, or not meant
 /// for this program.
 pub(crate) fn without_unset_variable(argument: Arg) -> Arg {
-    let gives_nothing = argument.get_env().and_then(|name| name.to_str()).is_some_and(|name| is_emptied(name) || is_of_service(name));
+    let gives_nothing = argument
+        .get_env()
+        .and_then(|name| name.to_str())
+        .is_some_and(|name| is_emptied(name) || is_of_service(name));
     if gives_nothing { argument.env(None) } else { argument }
 }
 
@@ -51,8 +54,13 @@ pub(crate) fn journal_stream() -> Option<OsString> {
 
 /// The proxy for `https://` servers, and the hosts that are reached without it: the variables that curl reads, in its order.
 pub(crate) fn https_proxy() -> Option<(String, String)> {
-    let given = |names: [&str; 2]| names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()));
-    Some((given(["https_proxy", "HTTPS_PROXY"])?, given(["no_proxy", "NO_PROXY"]).unwrap_or_default()))
+    let given = |names: [&str; 2]| {
+        names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+    };
+    Some((
+        given(["https_proxy", "HTTPS_PROXY"])?,
+        given(["no_proxy", "NO_PROXY"]).unwrap_or_default(),
+    ))
 }
 
 /// Looks through the environment for names that would be passed over.
@@ -64,10 +72,13 @@ pub(crate) fn check_environment() -> anyhow::Result<Vec<String>> {
     let is_known = |name: &str| {
         CLIENT.contains(&name)
             || OF_SERVICES.iter().any(|beginning| name.starts_with(beginning))
-            || settings.get_arguments().any(|argument| argument.get_env().is_some_and(|known| known == name))
+            || settings
+                .get_arguments()
+                .any(|argument| argument.get_env().is_some_and(|known| known == name))
     };
-    let unknown =
-        std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with("KVSTORE_") && !is_known(name));
+    let unknown = std::env::vars_os()
+        .filter_map(|(name, _)| name.into_string().ok())
+        .filter(|name| name.starts_with("KVSTORE_") && !is_known(name));
     // A warning and no error: orchestrators set names by themselves.
     Ok(unknown.collect())
 }

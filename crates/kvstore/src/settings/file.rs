@@ -22,11 +22,14 @@ use super::Settings;
 /// Names the file, the line and the setting that can't be used.
 pub(super) fn read(path: &Path) -> anyhow::Result<Dict> {
     let shown = path.display();
-    let bytes = fs::read(path).with_context(|| format!("the settings file {shown} can't be read"))?;
-    let text = decode(&bytes).with_context(|| format!("the settings file {shown} can't be read"))?;
-    let given: serde_json::Map<String, Written> =
-        Toml::from_str(&text).with_context(|| format!("the settings file {shown} can't be read"))?;
-    let command = Settings::augment_args(Command::new("settings")).mut_args(|argument| argument.env(None));
+    let bytes =
+        fs::read(path).with_context(|| format!("the settings file {shown} can't be read"))?;
+    let text =
+        decode(&bytes).with_context(|| format!("the settings file {shown} can't be read"))?;
+    let given: serde_json::Map<String, Written> = Toml::from_str(&text)
+        .with_context(|| format!("the settings file {shown} can't be read"))?;
+    let command =
+        Settings::augment_args(Command::new("settings")).mut_args(|argument| argument.env(None));
     let mut settings = Dict::new();
     for (key, value) in &given {
         let place = || format!("{shown}, line {}: {key} can't be used", line_of(&text, key));
@@ -41,7 +44,9 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Dict> {
 fn parse(command: &Command, name: &str, given: &Written) -> anyhow::Result<Value> {
     let flag = format!("--{}", name.replace('_', "-"));
     // A settings file names no other.
-    let Some(argument) = command.get_arguments().find(|argument| argument.get_id() == name && name != "config") else {
+    let Some(argument) =
+        command.get_arguments().find(|argument| argument.get_id() == name && name != "config")
+    else {
         return Err(unknown(command, &flag, given));
     };
     let text = written(argument, given)?;
@@ -51,8 +56,12 @@ fn parse(command: &Command, name: &str, given: &Written) -> anyhow::Result<Value
     if text.is_empty() && argument.get_value_delimiter().is_some() {
         return Ok(Vec::<String>::new().into());
     }
-    let matches = command.clone().try_get_matches_from(["settings".to_owned(), format!("{flag}={text}")]).map_err(|error| said(&error))?;
-    let settings = Value::serialize(Settings::from_arg_matches(&matches)?)?.into_dict().unwrap_or_default();
+    let matches = command
+        .clone()
+        .try_get_matches_from(["settings".to_owned(), format!("{flag}={text}")])
+        .map_err(|error| said(&error))?;
+    let settings =
+        Value::serialize(Settings::from_arg_matches(&matches)?)?.into_dict().unwrap_or_default();
     settings.get(name).cloned().context("it has no value")
 }
 
@@ -61,7 +70,8 @@ fn written(argument: &Arg, given: &Written) -> anyhow::Result<String> {
     match given {
         Written::String(text) => Ok(text.clone()),
         Written::Array(items) if argument.get_value_delimiter().is_some() => {
-            let items: Vec<_> = items.iter().map(|item| written(argument, item)).collect::<Result<_, _>>()?;
+            let items: Vec<_> =
+                items.iter().map(|item| written(argument, item)).collect::<Result<_, _>>()?;
             Ok(items.join(","))
         }
         Written::Array(_) => Err(anyhow!("it takes one value, and no list")),
@@ -75,10 +85,11 @@ fn unknown(command: &Command, flag: &str, given: &Written) -> anyhow::Error {
         return anyhow!("settings stand in no table: take the line in brackets away");
     }
     let refused = command.clone().try_get_matches_from(["settings", flag]).err();
-    let nearest = refused.as_ref().and_then(|error| match error.get(ContextKind::SuggestedArg)? {
-        ContextValue::String(flag) => Some(flag.trim_start_matches('-').replace('-', "_")),
-        _ => None,
-    });
+    let nearest =
+        refused.as_ref().and_then(|error| match error.get(ContextKind::SuggestedArg)? {
+            ContextValue::String(flag) => Some(flag.trim_start_matches('-').replace('-', "_")),
+            _ => None,
+        });
     match nearest {
         Some(nearest) => anyhow!("there is no such setting; the nearest one is {nearest}"),
         None => anyhow!("there is no such setting; `kvstore serve --help` lists them"),
@@ -120,7 +131,11 @@ mod tests {
         assert_eq!(expected.len(), 3);
         let other = "memory-mb = \"1G\"\n\"cors-origins\" = \"https://a,https://b\"\ninsecure-no-auth = \"true\"\n";
         assert_eq!(read_text(other).expect("settings"), expected);
-        let utf_16: Vec<u8> = "\u{feff}".encode_utf16().chain(other.encode_utf16()).flat_map(u16::to_le_bytes).collect();
+        let utf_16: Vec<u8> = "\u{feff}"
+            .encode_utf16()
+            .chain(other.encode_utf16())
+            .flat_map(u16::to_le_bytes)
+            .collect();
         assert_eq!(read_text(utf_16).expect("as PowerShell writes it"), expected);
         assert_eq!(read_text(format!("\u{feff}{other}")).expect("with a mark"), expected);
         assert_eq!(read_text("allowed_hosts = []").expect("none").len(), 1);
@@ -133,7 +148,10 @@ mod tests {
                 &b"log = \"info\"\nmemory_md = 100"[..],
                 "line 2: memory_md can't be used: there is no such setting; the nearest one is memory_mb",
             ),
-            (b"\n\nfrobnicate = 1", "line 3: frobnicate can't be used: there is no such setting; `kvstore serve --help` lists them"),
+            (
+                b"\n\nfrobnicate = 1",
+                "line 3: frobnicate can't be used: there is no such setting; `kvstore serve --help` lists them",
+            ),
             (b"[server]\nport = 1", "line 1: server can't be used: settings stand in no table"),
             (b"port = [1, 2]", "it takes one value"),
             (b"storage = \"oracle\"", "embedded, postgres"),

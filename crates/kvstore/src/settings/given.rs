@@ -56,10 +56,17 @@ impl Given {
     fn merged(&self) -> anyhow::Result<Settings> {
         let mut settings = self.typed.clone();
         if let Some(file) = self.file() {
-            ensure!(file.is_file(), "the settings file {} is not there, or is not a file", file.display());
-            let layers = Figment::from(Serialized::defaults(&self.typed)).merge(Serialized::defaults(file::read(file)?));
+            ensure!(
+                file.is_file(),
+                "the settings file {} is not there, or is not a file",
+                file.display()
+            );
+            let layers = Figment::from(Serialized::defaults(&self.typed))
+                .merge(Serialized::defaults(file::read(file)?));
             let all = layers.merge(Serialized::defaults(self.without_defaults()?));
-            settings = all.extract().context("the settings can't be used; `kvstore serve --help` lists them")?;
+            settings = all
+                .extract()
+                .context("the settings can't be used; `kvstore serve --help` lists them")?;
         }
         Ok(settings.normalized())
     }
@@ -71,14 +78,25 @@ impl Given {
     }
 
     fn read_environment() -> Option<ServerBeside> {
-        if ["KVSTORE_LISTEN", "KVSTORE_PORT", "KVSTORE_TLS_CERT", "KVSTORE_CONFIG"].iter().all(|name| std::env::var_os(name).is_none()) {
+        if ["KVSTORE_LISTEN", "KVSTORE_PORT", "KVSTORE_TLS_CERT", "KVSTORE_CONFIG"]
+            .iter()
+            .all(|name| std::env::var_os(name).is_none())
+        {
             return None;
         }
-        let command = Settings::augment_args(Command::new("settings")).mut_args(without_unset_variable);
-        let given = Self::from_arg_matches(&command.try_get_matches_from(["settings"]).ok()?).ok()?;
-        let is_given = ["listen", "port", "tls_cert", "config"].iter().any(|name| given.source(name).is_some());
-        let settings = given.merged().ok().filter(|settings| is_given && settings.listen.port() != 0)?;
-        Some(ServerBeside { url: format!("{}://{}", settings.scheme(), reachable(settings.listen)), certificate: settings.tls_cert })
+        let command =
+            Settings::augment_args(Command::new("settings")).mut_args(without_unset_variable);
+        let given =
+            Self::from_arg_matches(&command.try_get_matches_from(["settings"]).ok()?).ok()?;
+        let is_given = ["listen", "port", "tls_cert", "config"]
+            .iter()
+            .any(|name| given.source(name).is_some());
+        let settings =
+            given.merged().ok().filter(|settings| is_given && settings.listen.port() != 0)?;
+        Some(ServerBeside {
+            url: format!("{}://{}", settings.scheme(), reachable(settings.listen)),
+            certificate: settings.tls_cert,
+        })
     }
 
     pub(super) fn file(&self) -> Option<&Path> {
@@ -105,7 +123,9 @@ impl fmt::Debug for Given {
 
 impl FromArgMatches for Given {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let sources = matches.ids().filter_map(|id| Some((id.to_string(), matches.value_source(id.as_str())?)));
+        let sources = matches
+            .ids()
+            .filter_map(|id| Some((id.to_string(), matches.value_source(id.as_str())?)));
         Ok(Self { typed: Settings::from_arg_matches(matches)?, sources: sources.collect() })
     }
 

@@ -7,8 +7,14 @@ use tracing_subscriber::filter::LevelFilter;
 /// What is logged besides the targets that are named, where no level is given for the rest.
 const REST: &str = "warn";
 /// Names of levels in syslog, Python and elsewhere, and those of `tracing`.
-const SYNONYMS: &[(&str, &str)] =
-    &[("warning", "warn"), ("err", "error"), ("critical", "error"), ("fatal", "error"), ("notice", "info"), ("information", "info")];
+const SYNONYMS: &[(&str, &str)] = &[
+    ("warning", "warn"),
+    ("err", "error"),
+    ("critical", "error"),
+    ("fatal", "error"),
+    ("notice", "info"),
+    ("information", "info"),
+];
 
 /// Reads a filter: a level, or `target=level` pairs with commas between.
 ///
@@ -25,16 +31,22 @@ pub(super) fn parse(text: &str) -> anyhow::Result<String> {
                 Some(level)
             }
             // The `=` in `[span{field=value}]` is not the one before a level.
-            (None, Some((target, name))) if !name.ends_with(']') => level(name.trim()).map(|level| format!("{}={level}", target.trim())),
+            (None, Some((target, name))) if !name.ends_with(']') => {
+                level(name.trim()).map(|level| format!("{}={level}", target.trim()))
+            }
             (None, _) => is_target(part).then(|| part.to_owned()),
         };
         let Some(directive) = directive else {
-            bail!("the log level {part:?} is none; give --log (KVSTORE_LOG) error, warn, info, debug, trace or off, or target=level pairs");
+            bail!(
+                "the log level {part:?} is none; give --log (KVSTORE_LOG) error, warn, info, debug, trace or off, or target=level pairs"
+            );
         };
         directives.push(directive);
     }
     if directives.is_empty() {
-        bail!("the log level is empty; give --log (KVSTORE_LOG) error, warn, info, debug, trace or off, or leave it out");
+        bail!(
+            "the log level is empty; give --log (KVSTORE_LOG) error, warn, info, debug, trace or off, or leave it out"
+        );
     }
     if !has_rest {
         directives.insert(0, REST.to_owned());
@@ -44,7 +56,10 @@ pub(super) fn parse(text: &str) -> anyhow::Result<String> {
 
 fn level(text: &str) -> Option<String> {
     let name = text.to_lowercase();
-    let name = SYNONYMS.iter().find(|(synonym, _)| *synonym == name).map_or(name.as_str(), |(_, known)| *known);
+    let name = SYNONYMS
+        .iter()
+        .find(|(synonym, _)| *synonym == name)
+        .map_or(name.as_str(), |(_, known)| *known);
     Some(name.parse::<LevelFilter>().ok().filter(|_| !name.is_empty())?.to_string())
 }
 
@@ -76,7 +91,15 @@ mod tests {
 
     #[test]
     fn what_is_no_level_is_refused_by_its_name() {
-        for text in ["verbose", "Info.", "info;debug", "ｉｎｆｏ", "info,loud", "kvstore_api=loud", "kvstore_api="] {
+        for text in [
+            "verbose",
+            "Info.",
+            "info;debug",
+            "ｉｎｆｏ",
+            "info,loud",
+            "kvstore_api=loud",
+            "kvstore_api=",
+        ] {
             let said = parse(text).expect_err(text).to_string();
             let part = text.rsplit(',').next().expect("a part");
             assert!(said.contains(part) && said.contains("KVSTORE_LOG"), "{text:?} said {said}");

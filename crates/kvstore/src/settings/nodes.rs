@@ -34,7 +34,11 @@ impl Settings {
         }
         let own = self.node_url.as_deref().and_then(|url| self.client(url).ok());
         let nodes = self.named_nodes(own.as_ref())?;
-        ensure!(nodes.len() <= OTHER_NODES_MAX, "{NAME} names {} other nodes; give at most {OTHER_NODES_MAX}", nodes.len());
+        ensure!(
+            nodes.len() <= OTHER_NODES_MAX,
+            "{NAME} names {} other nodes; give at most {OTHER_NODES_MAX}",
+            nodes.len()
+        );
         Ok(nodes)
     }
 
@@ -47,12 +51,16 @@ impl Settings {
             Storage::Embedded => {}
             Storage::Postgres => return Ok(None),
         }
-        let mut nodes: Vec<_> = self.named_nodes(None)?.iter().map(|node| node.url().to_owned()).collect();
+        let mut nodes: Vec<_> =
+            self.named_nodes(None)?.iter().map(|node| node.url().to_owned()).collect();
         if nodes.is_empty() {
             return Ok(None);
         }
-        if let Some(own) =
-            self.node_url.as_deref().and_then(|url| self.client(url).ok()).filter(|own| !nodes.iter().any(|url| url == own.url()))
+        if let Some(own) = self
+            .node_url
+            .as_deref()
+            .and_then(|url| self.client(url).ok())
+            .filter(|own| !nodes.iter().any(|url| url == own.url()))
         {
             nodes.push(own.url().to_owned());
         }
@@ -72,7 +80,9 @@ impl Settings {
 
     /// What is wrong with the cluster's secret, where other machines can reach this node.
     pub(crate) fn weak_secret(&self) -> Option<String> {
-        self.cluster_secret.as_ref().filter(|secret| secret.len() < SECRET_BYTES_MIN && !self.listen.ip().is_loopback())?;
+        self.cluster_secret
+            .as_ref()
+            .filter(|secret| secret.len() < SECRET_BYTES_MIN && !self.listen.ip().is_loopback())?;
         Some(format!(
             "KVSTORE_CLUSTER_SECRET has fewer than {SECRET_BYTES_MIN} bytes, and could be guessed; make one with `openssl rand -hex 16`"
         ))
@@ -85,13 +95,18 @@ impl Settings {
 
     /// A client of another node. Without a scheme it is spoken to as this one is.
     fn client(&self, url: &str) -> Result<Client, ClientError> {
-        let url = if url.contains("://") { url.to_owned() } else { format!("{}://{url}", self.scheme()) };
+        let url =
+            if url.contains("://") { url.to_owned() } else { format!("{}://{url}", self.scheme()) };
         Client::with_options(&url, &self.client_options())
     }
 
     /// The nodes of the setting, each once, in its order.
     fn named_nodes(&self, without: Option<&Client>) -> anyhow::Result<Vec<Client>> {
-        let Some(text) = self.replica_nodes.as_deref().map(str::trim).filter(|text| !text.is_empty()) else { return Ok(Vec::new()) };
+        let Some(text) =
+            self.replica_nodes.as_deref().map(str::trim).filter(|text| !text.is_empty())
+        else {
+            return Ok(Vec::new());
+        };
         let mut nodes: Vec<Client> = Vec::new();
         for url in urls(text)? {
             let node = self.client(&url).with_context(|| format!("{NAME} can't be used"))?;
@@ -105,8 +120,11 @@ impl Settings {
 
 fn urls(text: &str) -> anyhow::Result<Vec<String>> {
     if text.starts_with('[') && text.ends_with(']') {
-        let elements: Vec<Element> = serde_json::from_str(text)
-            .with_context(|| format!("{NAME} is not a JSON array of {{\"url\": ...}}, or host:port with commas between"))?;
+        let elements: Vec<Element> = serde_json::from_str(text).with_context(|| {
+            format!(
+                "{NAME} is not a JSON array of {{\"url\": ...}}, or host:port with commas between"
+            )
+        })?;
         return Ok(elements.into_iter().map(|element| element.url).collect());
     }
     Ok(text.split(',').map(str::trim).filter(|url| !url.is_empty()).map(str::to_owned).collect())
@@ -135,9 +153,17 @@ mod tests {
             r#"[{"url": "http://n2:8000/kv-store/v1/"}, {"url": "http://n3"}]"#,
             "n1:8000,n2:8000,n3,n2:8000",
         ] {
-            assert_eq!(parsed(text, Some("http://n1:8000/kv-store/v1")).expect("nodes"), expected, "of {text}");
+            assert_eq!(
+                parsed(text, Some("http://n1:8000/kv-store/v1")).expect("nodes"),
+                expected,
+                "of {text}"
+            );
         }
-        assert_eq!(parsed("[::1]:8000", None).expect("nodes"), ["http://[::1]:8000"], "brackets of an address are no JSON");
+        assert_eq!(
+            parsed("[::1]:8000", None).expect("nodes"),
+            ["http://[::1]:8000"],
+            "brackets of an address are no JSON"
+        );
         assert!(parsed(" ", None).expect("none").is_empty());
     }
 
@@ -154,20 +180,35 @@ mod tests {
             settings.cluster()
         };
         let all = ["http://n1", "http://n2", "http://n3"].map(str::to_owned).to_vec();
-        assert_eq!(cluster("n3,n1,n2", None, "127.0.0.1:1", None).expect("nodes"), Some(all.clone()));
-        assert_eq!(cluster("n2,n3", Some("http://n1/kv-store/v1"), "10.0.0.1:1", Some("s")).expect("nodes"), Some(all));
-        assert!(cluster("n1,n2", None, "127.0.0.1:1", None).expect_err("two").to_string().contains("2 nodes"));
+        assert_eq!(
+            cluster("n3,n1,n2", None, "127.0.0.1:1", None).expect("nodes"),
+            Some(all.clone())
+        );
+        assert_eq!(
+            cluster("n2,n3", Some("http://n1/kv-store/v1"), "10.0.0.1:1", Some("s"))
+                .expect("nodes"),
+            Some(all)
+        );
+        assert!(
+            cluster("n1,n2", None, "127.0.0.1:1", None)
+                .expect_err("two")
+                .to_string()
+                .contains("2 nodes")
+        );
         let said = cluster("n1,n2,n3", None, "0.0.0.0:1", None).expect_err("no secret").to_string();
         assert!(said.contains("KVSTORE_CLUSTER_SECRET"), "{said}");
     }
 
     #[test]
     fn what_names_no_node_is_refused_by_the_name_of_the_setting() {
-        for text in ["ftp://n2", "n2:99999", "n2/?x=1", "[\"n2\"]", "[{\"url\": \"n2\", \"port\": 1}]"] {
+        for text in
+            ["ftp://n2", "n2:99999", "n2/?x=1", "[\"n2\"]", "[{\"url\": \"n2\", \"port\": 1}]"]
+        {
             let said = format!("{:#}", parsed(text, None).expect_err(text));
             assert!(said.starts_with(NAME), "{text} said {said}");
         }
-        let many = (0..=OTHER_NODES_MAX).map(|node| format!("n{node}")).collect::<Vec<_>>().join(",");
+        let many =
+            (0..=OTHER_NODES_MAX).map(|node| format!("n{node}")).collect::<Vec<_>>().join(",");
         assert!(parsed(&many, None).expect_err("too many").to_string().contains("at most"));
     }
 }

@@ -53,30 +53,39 @@ pub(crate) struct Explained {
 /// The settings have a form that can't be shown, which is a mistake in this program.
 pub(crate) fn explain(given: &Given, settings: &Settings) -> anyhow::Result<Vec<Explained>> {
     let values = serde_json::to_value(settings)?;
-    let file = given.file().map(|path| Ok::<_, anyhow::Error>((path, file::read(path)?))).transpose()?;
+    let file =
+        given.file().map(|path| Ok::<_, anyhow::Error>((path, file::read(path)?))).transpose()?;
     let flags = Settings::augment_args(Command::new("settings"));
-    let explained = flags.get_arguments().filter(|argument| !argument.is_hide_set()).map(|argument| {
-        let name = argument.get_id().as_str();
-        let variable = argument.get_env().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        let origin = match given.source(name) {
-            Some(ValueSource::CommandLine) => Origin::Flag(format!("--{}", argument.get_long().unwrap_or(name))),
-            Some(ValueSource::EnvVariable) => Origin::Environment(variable),
-            _ => match &file {
-                Some((path, layer)) if layer.contains_key(name) => Origin::File(path.to_path_buf()),
-                _ => Origin::Default,
-            },
-        };
-        let value = match name {
-            "config" => given.file().map(|path| path.display().to_string()),
-            name => values.get(name).and_then(shown),
-        };
-        let value = match name {
-            "redis_url" => value.map(|url| without_password(&url)),
-            _ if argument.is_hide_env_values_set() => value.map(|_| HIDDEN.to_owned()),
-            _ => value,
-        };
-        Explained { name: name.to_owned(), value, origin }
-    });
+    let explained =
+        flags.get_arguments().filter(|argument| !argument.is_hide_set()).map(|argument| {
+            let name = argument.get_id().as_str();
+            let variable = argument
+                .get_env()
+                .map(|name| name.to_string_lossy().into_owned())
+                .unwrap_or_default();
+            let origin = match given.source(name) {
+                Some(ValueSource::CommandLine) => {
+                    Origin::Flag(format!("--{}", argument.get_long().unwrap_or(name)))
+                }
+                Some(ValueSource::EnvVariable) => Origin::Environment(variable),
+                _ => match &file {
+                    Some((path, layer)) if layer.contains_key(name) => {
+                        Origin::File(path.to_path_buf())
+                    }
+                    _ => Origin::Default,
+                },
+            };
+            let value = match name {
+                "config" => given.file().map(|path| path.display().to_string()),
+                name => values.get(name).and_then(shown),
+            };
+            let value = match name {
+                "redis_url" => value.map(|url| without_password(&url)),
+                _ if argument.is_hide_env_values_set() => value.map(|_| HIDDEN.to_owned()),
+                _ => value,
+            };
+            Explained { name: name.to_owned(), value, origin }
+        });
     Ok(explained.collect())
 }
 

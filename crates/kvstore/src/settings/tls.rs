@@ -23,12 +23,18 @@ impl Settings {
                 certificate.display()
             ),
             (None, Some(key)) => {
-                bail!("the key {} is given without its certificate; give the file with it as --tls-cert (KVSTORE_TLS_CERT)", key.display())
+                bail!(
+                    "the key {} is given without its certificate; give the file with it as --tls-cert (KVSTORE_TLS_CERT)",
+                    key.display()
+                )
             }
             _ => {}
         }
         let has_two = self.tls_self_signed && self.tls_cert.is_some();
-        ensure!(!has_two, "--tls-self-signed makes a certificate, and --tls-cert gives one; leave one of them out");
+        ensure!(
+            !has_two,
+            "--tls-self-signed makes a certificate, and --tls-cert gives one; leave one of them out"
+        );
         Ok(())
     }
 }

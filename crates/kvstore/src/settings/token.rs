@@ -17,7 +17,8 @@ fn check(token: &str) -> anyhow::Result<()> {
 
 /// The token that a file holds, without the end of its line.
 pub(crate) fn of_file(path: &Path) -> anyhow::Result<String> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("the token can't be read from {}", path.display()))?;
+    let text = std::fs::read_to_string(path)
+        .with_context(|| format!("the token can't be read from {}", path.display()))?;
     let token = text.trim().to_owned();
     check(&token).with_context(|| format!("{} holds no token", path.display()))?;
     Ok(token)

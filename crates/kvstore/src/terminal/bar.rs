@@ -10,7 +10,9 @@ pub(super) fn style(template: &str) -> ProgressStyle {
 
 /// A bar of records that are `doing` something.
 pub(crate) fn counted(total: u64, doing: &'static str) -> ProgressBar {
-    ProgressBar::new(total).with_style(style("{msg}  {wide_bar} {percent:>3} %  {human_pos}/{human_len} records ")).with_message(doing)
+    ProgressBar::new(total)
+        .with_style(style("{msg}  {wide_bar} {percent:>3} %  {human_pos}/{human_len} records "))
+        .with_message(doing)
 }
 
 pub(crate) fn message() -> ProgressBar {

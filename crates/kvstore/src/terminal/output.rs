@@ -57,9 +57,13 @@ pub(crate) fn to_terminal() -> bool {
 
 /// A table as wide as the terminal at most, with a rule below its header alone.
 pub(crate) fn table(header: &[&str]) -> Table {
-    const STYLE: TableStyle = TableStyle::new().header_separator(LineStyle::none().fill('─').junction('─'));
+    const STYLE: TableStyle =
+        TableStyle::new().header_separator(LineStyle::none().fill('─').junction('─'));
     let mut table = Table::new();
-    table.load_style(STYLE).set_content_arrangement(ContentArrangement::Dynamic).set_header(header.iter().copied());
+    table
+        .load_style(STYLE)
+        .set_content_arrangement(ContentArrangement::Dynamic)
+        .set_header(header.iter().copied());
     if table.width().is_none_or(|columns| columns < TABLE_COLUMNS_MIN) {
         table.set_width(TABLE_COLUMNS_MIN);
     }

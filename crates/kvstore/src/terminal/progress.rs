@@ -68,9 +68,18 @@ struct Line<'a> {
 
 impl Progress {
     pub(crate) fn start(shown: Shown, items: Items, total: Total, before: Amount) -> Self {
-        let bar = if shown == Shown::Auto { ProgressBar::no_length() } else { ProgressBar::hidden() };
+        let bar =
+            if shown == Shown::Auto { ProgressBar::no_length() } else { ProgressBar::hidden() };
         let now = Instant::now();
-        Self { teller: Teller { shown, bar }, items, total, started: now, before, last_line: now, last_frame: None }
+        Self {
+            teller: Teller { shown, bar },
+            items,
+            total,
+            started: now,
+            before,
+            last_line: now,
+            last_frame: None,
+        }
     }
 
     /// How much there is was found out, or turned out to be something else.
@@ -86,7 +95,9 @@ impl Progress {
 
     /// Takes note of what was moved. To be called at least once a second, and as often as one likes.
     pub(crate) fn at(&mut self, amount: Amount) {
-        if !self.teller.bar.is_hidden() && self.last_frame.is_none_or(|last| last.elapsed() >= FRAME_EVERY) {
+        if !self.teller.bar.is_hidden()
+            && self.last_frame.is_none_or(|last| last.elapsed() >= FRAME_EVERY)
+        {
             self.last_frame = Some(Instant::now());
             self.draw(amount);
         }
@@ -104,16 +115,25 @@ impl Progress {
             None if done.is_some() => "? left".to_owned(),
             None => format!("{:#}", HumanDuration(took)),
         }];
-        let (bytes, (items_per_second, bytes_per_second)) = (HumanBytes(amount.bytes), self.rates(amount, took));
+        let (bytes, (items_per_second, bytes_per_second)) =
+            (HumanBytes(amount.bytes), self.rates(amount, took));
         parts.push(match (&self.total, done) {
             (Total::Bytes(all), _) => format!("{bytes}/{}", HumanBytes(*all)),
-            (Total::Keys { .. }, Some((done, all))) => format!("{}/{} keys", HumanCount(done), HumanCount(all)),
+            (Total::Keys { .. }, Some((done, all))) => {
+                format!("{}/{} keys", HumanCount(done), HumanCount(all))
+            }
             _ => bytes.to_string(),
         });
-        parts.extend(self.items.name().map(|items| format!("{} {items}  {}/s", HumanCount(amount.entries), HumanCount(items_per_second))));
+        parts.extend(self.items.name().map(|items| {
+            format!("{} {items}  {}/s", HumanCount(amount.entries), HumanCount(items_per_second))
+        }));
         parts.push(format!("{}/s", HumanBytes(bytes_per_second)));
         let bar = &self.teller.bar;
-        bar.set_style(bar::style(if done.is_some() { "{bar:10} {percent:>3} %  {wide_msg} " } else { "{wide_msg} " }));
+        bar.set_style(bar::style(if done.is_some() {
+            "{bar:10} {percent:>3} %  {wide_msg} "
+        } else {
+            "{wide_msg} "
+        }));
         let (done, all) = done.unwrap_or_default();
         bar.update(|state| {
             state.set_len(all);
@@ -145,7 +165,8 @@ impl Progress {
         }
         let (took, done) = (self.started.elapsed(), self.total.done(amount));
         let (items_per_second, bytes_per_second) = self.rates(amount, took);
-        let (keys, keys_total) = if let Total::Keys { .. } = self.total { done.unzip() } else { (None, None) };
+        let (keys, keys_total) =
+            if let Total::Keys { .. } = self.total { done.unzip() } else { (None, None) };
         let counted = |items: Items, number: u64| (self.items == items).then_some(number);
         self.teller.json(&Line {
             event,
@@ -155,7 +176,11 @@ impl Progress {
             bytes_total: if let Total::Bytes(bytes) = self.total { Some(bytes) } else { None },
             keys,
             keys_total,
-            records_total: if let (Items::Records, Total::Items(_)) = (self.items, &self.total) { done.map(|(_, all)| all) } else { None },
+            records_total: if let (Items::Records, Total::Items(_)) = (self.items, &self.total) {
+                done.map(|(_, all)| all)
+            } else {
+                None
+            },
             seconds: (took.as_secs_f64() * 1000.0).round() / 1000.0,
             entries_per_second: counted(Items::Entries, items_per_second),
             records_per_second: counted(Items::Records, items_per_second),

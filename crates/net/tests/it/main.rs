@@ -7,7 +7,8 @@ mod tls;
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use kvstore_net::{
-    Closing, ConnectionLimit, GuardedIo, ListenerOptions, Place, Protocol, SendTimeouts, Serves, Stream, Tls, Watch, listen,
+    Closing, ConnectionLimit, GuardedIo, ListenerOptions, Place, Protocol, SendTimeouts, Serves,
+    Stream, Tls, Watch, listen,
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -35,7 +36,8 @@ impl Protocol for Lines {
         let finish = CancellationToken::new();
         let mut session = Box::pin(async {
             let mut line = String::new();
-            while tokio::select! { read = io.read_line(&mut line) => read.unwrap() > 0, () = finish.cancelled() => false } {
+            while tokio::select! { read = io.read_line(&mut line) => read.unwrap() > 0, () = finish.cancelled() => false }
+            {
                 watch.begin();
                 self.begun.add_permits(1);
                 match line.trim() {
@@ -78,12 +80,18 @@ impl Server {
     }
 
     async fn start_with(max_connections: usize, drain: Duration, tls: Option<Tls>) -> Self {
-        Self::listen(ListenerOptions { connections: ConnectionLimit::new(max_connections), drain, tls }).await
+        Self::listen(ListenerOptions {
+            connections: ConnectionLimit::new(max_connections),
+            drain,
+            tls,
+        })
+        .await
     }
 
     async fn listen(options: ListenerOptions) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, shutdown, begun) = (listener.local_addr().unwrap(), CancellationToken::new(), Arc::new(Semaphore::new(0)));
+        let (address, shutdown, begun) =
+            (listener.local_addr().unwrap(), CancellationToken::new(), Arc::new(Semaphore::new(0)));
         let lines = Lines { begun: Arc::clone(&begun), stops: CancellationToken::new() };
         let task = tokio::spawn(listen(listener, lines, options, shutdown.clone()));
         Self { address, begun, shutdown, task }

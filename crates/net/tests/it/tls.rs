@@ -18,15 +18,25 @@ use crate::{HOUR, Server, rest, within};
 
 /// How both ends speak.
 fn encrypted(handshake_timeout: Duration) -> (Tls, TlsConnector) {
-    let CertifiedKey { cert, signing_key } = generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let CertifiedKey { cert, signing_key } =
+        generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
-    let server = ServerConfig::builder_with_provider(kvstore_tls::provider()).with_safe_default_protocol_versions().unwrap();
-    let server = Arc::new(server.with_no_client_auth().with_single_cert(vec![cert.der().clone()], key).unwrap());
+    let server = ServerConfig::builder_with_provider(kvstore_tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap();
+    let server = Arc::new(
+        server.with_no_client_auth().with_single_cert(vec![cert.der().clone()], key).unwrap(),
+    );
     let mut roots = RootCertStore::empty();
     roots.add(cert.der().clone()).unwrap();
-    let client = ClientConfig::builder_with_provider(kvstore_tls::provider()).with_safe_default_protocol_versions().unwrap();
+    let client = ClientConfig::builder_with_provider(kvstore_tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap();
     let client = client.with_root_certificates(roots).with_no_client_auth();
-    (Tls { config: Arc::new(move || Arc::clone(&server)), handshake_timeout }, Arc::new(client).into())
+    (
+        Tls { config: Arc::new(move || Arc::clone(&server)), handshake_timeout },
+        Arc::new(client).into(),
+    )
 }
 
 async fn connect(connector: &TlsConnector, address: SocketAddr) -> TlsStream<TcpStream> {
@@ -69,7 +79,11 @@ async fn a_handshake_that_does_not_end_holds_up_nobody() {
 
     let (tls, _) = encrypted(Duration::from_millis(20));
     let server = Server::start_with(1, HOUR, Some(tls)).await;
-    assert_eq!(rest(within(TcpStream::connect(server.address)).await.unwrap()).await, "", "its time was over");
+    assert_eq!(
+        rest(within(TcpStream::connect(server.address)).await.unwrap()).await,
+        "",
+        "its time was over"
+    );
     server.stop().await;
 }
 

@@ -31,7 +31,8 @@ pub(super) struct Files {
 
 impl Files {
     pub(super) fn open(root: &FilePath) -> Result<Self, PlaceError> {
-        let root = std::path::absolute(root).map_err(|error| PlaceError::new(format!("can't find {}: {error}", root.display())))?;
+        let root = std::path::absolute(root)
+            .map_err(|error| PlaceError::new(format!("can't find {}: {error}", root.display())))?;
         Ok(Self { root, was_used: false.into() })
     }
 
@@ -41,8 +42,13 @@ impl Files {
 
     /// A new file without an object's name, which its owner alone can read.
     pub(super) fn stage(&self) -> Result<(File, TempPath)> {
-        if self.was_used.load(Ordering::Relaxed) && fs::read_dir(&self.root).is_ok_and(|mut entries| entries.next().is_none()) {
-            let message = format!("{} is empty, though this store's archive was begun there; mount it", self.root.display());
+        if self.was_used.load(Ordering::Relaxed)
+            && fs::read_dir(&self.root).is_ok_and(|mut entries| entries.next().is_none())
+        {
+            let message = format!(
+                "{} is empty, though this store's archive was begun there; mount it",
+                self.root.display()
+            );
             return Err(Failure::unreachable(message).into());
         }
         let folder = self.root.join(STAGING);
@@ -79,7 +85,9 @@ impl Files {
     pub(super) fn open_object(&self, location: Path) -> Result<(File, ObjectMeta)> {
         let path = self.path(&location);
         // Asked first, since opening a pipe would wait.
-        let file = fs::metadata(&path).and_then(|found| if found.is_file() { File::open(&path) } else { Err(ErrorKind::NotFound.into()) });
+        let file = fs::metadata(&path).and_then(|found| {
+            if found.is_file() { File::open(&path) } else { Err(ErrorKind::NotFound.into()) }
+        });
         match file.and_then(|file| Ok((describe(location.clone(), &file.metadata()?)?, file))) {
             Ok((meta, file)) => Ok((file, meta)),
             Err(error) if self.is_absent_object(&error) => {
@@ -93,7 +101,9 @@ impl Files {
     /// An object that is not there counts as deleted, as in S3. Deletions reach the disk in their order.
     pub(super) fn delete(&self, location: &Path) -> Result<()> {
         let path = self.path(location);
-        match fs::remove_file(&path).and_then(|()| File::open(path.parent().unwrap_or(&self.root))?.sync_all()) {
+        match fs::remove_file(&path)
+            .and_then(|()| File::open(path.parent().unwrap_or(&self.root))?.sync_all())
+        {
             Err(error) if !self.is_absent_object(&error) => Err(self.failure("delete in", &error)),
             _ => Ok(()),
         }
@@ -127,13 +137,17 @@ impl Files {
     pub(super) fn failure(&self, action: &str, error: &io::Error) -> Error {
         let root = self.root.display();
         let (fault, message) = match error.kind() {
-            ErrorKind::NotFound | ErrorKind::NotADirectory if !self.root.is_dir() => {
-                (Fault::Wrong, format!("there is no directory {root}; make or mount it, or correct its name"))
+            ErrorKind::NotFound | ErrorKind::NotADirectory if !self.root.is_dir() => (
+                Fault::Wrong,
+                format!("there is no directory {root}; make or mount it, or correct its name"),
+            ),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => (
+                Fault::Unreachable,
+                format!("{root} is full; make room there, or shorten --archive-keep"),
+            ),
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
+                (Fault::Wrong, format!("can't {action} {root}: {error}"))
             }
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                (Fault::Unreachable, format!("{root} is full; make room there, or shorten --archive-keep"))
-            }
-            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => (Fault::Wrong, format!("can't {action} {root}: {error}")),
             _ => (Fault::Unreachable, format!("can't {action} {root}: {error}")),
         };
         Failure { fault, message }.into()
@@ -149,14 +163,24 @@ impl Files {
 
     fn holds_object(&self, prefix: &Path) -> Result<bool> {
         let level = self.read_folder(prefix, &Path::default())?;
-        level.common_prefixes.iter().try_fold(!level.objects.is_empty(), |found, folder| Ok(found || self.holds_object(folder)?))
+        level.common_prefixes.iter().try_fold(!level.objects.is_empty(), |found, folder| {
+            Ok(found || self.holds_object(folder)?)
+        })
     }
 
     fn read_folder(&self, prefix: &Path, offset: &Path) -> Result<ListResult> {
-        let mut level = ListResult { common_prefixes: Vec::new(), objects: Vec::new(), extensions: Extensions::new() };
-        let read =
-            fs::read_dir(self.path(prefix)).and_then(|mut entries| entries.try_for_each(|entry| add(&mut level, prefix, offset, &entry?)));
-        self.was_used.fetch_or(!level.objects.is_empty() || !level.common_prefixes.is_empty(), Ordering::Relaxed);
+        let mut level = ListResult {
+            common_prefixes: Vec::new(),
+            objects: Vec::new(),
+            extensions: Extensions::new(),
+        };
+        let read = fs::read_dir(self.path(prefix)).and_then(|mut entries| {
+            entries.try_for_each(|entry| add(&mut level, prefix, offset, &entry?))
+        });
+        self.was_used.fetch_or(
+            !level.objects.is_empty() || !level.common_prefixes.is_empty(),
+            Ordering::Relaxed,
+        );
         match read {
             Err(error) if !self.is_absent_object(&error) => Err(self.failure("list", &error)),
             _ => Ok(level),
@@ -164,10 +188,17 @@ impl Files {
     }
 }
 
-fn add(level: &mut ListResult, prefix: &Path, offset: &Path, entry: &fs::DirEntry) -> io::Result<()> {
+fn add(
+    level: &mut ListResult,
+    prefix: &Path,
+    offset: &Path,
+    entry: &fs::DirEntry,
+) -> io::Result<()> {
     let name = entry.file_name();
     let name = name.to_str().filter(|name| !name.starts_with('.') && *name != "lost+found");
-    let Some(location) = name.and_then(|name| Path::parse(format!("{prefix}/{name}")).ok()) else { return Ok(()) };
+    let Some(location) = name.and_then(|name| Path::parse(format!("{prefix}/{name}")).ok()) else {
+        return Ok(());
+    };
     // Skipping a file here saves reading its metadata, which is most of the cost of a listing.
     if location <= *offset && entry.file_type()?.is_file() {
         return Ok(());
@@ -175,7 +206,9 @@ fn add(level: &mut ListResult, prefix: &Path, offset: &Path, entry: &fs::DirEntr
     // Links are followed: a folder may have been moved to another disk.
     match fs::metadata(entry.path()) {
         Ok(metadata) if metadata.is_dir() => level.common_prefixes.push(location),
-        Ok(metadata) if metadata.is_file() && location > *offset => level.objects.push(describe(location, &metadata)?),
+        Ok(metadata) if metadata.is_file() && location > *offset => {
+            level.objects.push(describe(location, &metadata)?)
+        }
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
@@ -183,7 +216,13 @@ fn add(level: &mut ListResult, prefix: &Path, offset: &Path, entry: &fs::DirEntr
 }
 
 fn describe(location: Path, metadata: &Metadata) -> io::Result<ObjectMeta> {
-    Ok(ObjectMeta { location, last_modified: metadata.modified()?.into(), size: metadata.len(), e_tag: None, version: None })
+    Ok(ObjectMeta {
+        location,
+        last_modified: metadata.modified()?.into(),
+        size: metadata.len(),
+        e_tag: None,
+        version: None,
+    })
 }
 
 fn create_folder(path: &FilePath) -> io::Result<()> {

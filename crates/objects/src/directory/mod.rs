@@ -14,8 +14,9 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use object_store::{
-    Attributes, CopyOptions, Error, Extensions, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
-    ObjectStore, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, UploadPart, path::Path,
+    Attributes, CopyOptions, Error, Extensions, GetOptions, GetResult, GetResultPayload,
+    ListResult, MultipartUpload, ObjectMeta, ObjectStore, PutMode, PutMultipartOptions, PutOptions,
+    PutPayload, PutResult, Result, UploadPart, path::Path,
 };
 use tempfile::TempPath;
 
@@ -32,7 +33,10 @@ impl Directory {
         Files::open(root).map(|files| Self(Arc::new(files)))
     }
 
-    async fn blocking<T: Send + 'static>(self, work: impl FnOnce(&Files) -> Result<T> + Send + 'static) -> Result<T> {
+    async fn blocking<T: Send + 'static>(
+        self,
+        work: impl FnOnce(&Files) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         tokio::task::spawn_blocking(move || work(&self.0)).await?
     }
 
@@ -49,7 +53,12 @@ impl fmt::Display for Directory {
 
 #[async_trait]
 impl ObjectStore for Directory {
-    async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
+    async fn put_opts(
+        &self,
+        location: &Path,
+        payload: PutPayload,
+        options: PutOptions,
+    ) -> Result<PutResult> {
         if options.mode != PutMode::Overwrite {
             return Err(self.unsupported("a conditional write"));
         }
@@ -62,9 +71,19 @@ impl ObjectStore for Directory {
         put.await.map(|()| stored())
     }
 
-    async fn put_multipart_opts(&self, location: &Path, _: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
+    async fn put_multipart_opts(
+        &self,
+        location: &Path,
+        _: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
         let (file, staged) = self.clone().blocking(Files::stage).await?;
-        Ok(Box::new(Upload { directory: self.clone(), location: location.clone(), file: Arc::new(file), staged: Some(staged), length: 0 }))
+        Ok(Box::new(Upload {
+            directory: self.clone(),
+            location: location.clone(),
+            file: Arc::new(file),
+            staged: Some(staged),
+            length: 0,
+        }))
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
@@ -72,30 +91,50 @@ impl ObjectStore for Directory {
         let (file, meta) = self.clone().blocking(move |files| files.open_object(location)).await?;
         options.check_preconditions(&meta)?;
         let range = options.range.map_or(Ok(0..meta.size), |range| range.as_range(meta.size));
-        let range = range.map_err(|source| Error::Generic { store: "archive", source: source.into() })?;
+        let range =
+            range.map_err(|source| Error::Generic { store: "archive", source: source.into() })?;
         let (directory, file, end) = (self.clone(), Arc::new(file), range.end);
-        let chunks = stream::iter(range.clone().step_by(READ_BYTES_MAX as usize)).then(move |offset| {
-            let file = Arc::clone(&file);
-            directory.clone().blocking(move |files| {
-                let mut chunk = vec![0; (end - offset).min(READ_BYTES_MAX) as usize];
-                file.read_exact_at(&mut chunk, offset).map_err(|error| files.failure("read", &error))?;
-                Ok(Bytes::from(chunk))
-            })
-        });
+        let chunks =
+            stream::iter(range.clone().step_by(READ_BYTES_MAX as usize)).then(move |offset| {
+                let file = Arc::clone(&file);
+                directory.clone().blocking(move |files| {
+                    let mut chunk = vec![0; (end - offset).min(READ_BYTES_MAX) as usize];
+                    file.read_exact_at(&mut chunk, offset)
+                        .map_err(|error| files.failure("read", &error))?;
+                    Ok(Bytes::from(chunk))
+                })
+            });
         let payload = GetResultPayload::Stream(chunks.boxed());
-        Ok(GetResult { payload, meta, range, attributes: Attributes::new(), extensions: Extensions::new() })
+        Ok(GetResult {
+            payload,
+            meta,
+            range,
+            attributes: Attributes::new(),
+            extensions: Extensions::new(),
+        })
     }
 
-    fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+    fn delete_stream(
+        &self,
+        locations: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
         let directory = self.clone();
-        locations.and_then(move |location| directory.clone().blocking(|files| files.delete(&location).map(|()| location))).boxed()
+        locations
+            .and_then(move |location| {
+                directory.clone().blocking(|files| files.delete(&location).map(|()| location))
+            })
+            .boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         self.list_with_offset(prefix, &Path::default())
     }
 
-    fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+    fn list_with_offset(
+        &self,
+        prefix: Option<&Path>,
+        offset: &Path,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
         let (prefix, offset) = (prefix.cloned().unwrap_or_default(), offset.clone());
         let objects = self.clone().blocking(move |files| files.list(&prefix, &offset));
         stream::once(objects).map_ok(|objects| stream::iter(objects).map(Ok)).try_flatten().boxed()
@@ -131,9 +170,16 @@ impl MultipartUpload for Upload {
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        let staged = self.staged.take().ok_or_else(|| self.directory.unsupported("completing an upload that has ended"))?;
+        let staged = self
+            .staged
+            .take()
+            .ok_or_else(|| self.directory.unsupported("completing an upload that has ended"))?;
         let (file, location) = (Arc::clone(&self.file), self.location.clone());
-        self.directory.clone().blocking(move |files| files.publish(&file, staged, &location)).await.map(|()| stored())
+        self.directory
+            .clone()
+            .blocking(move |files| files.publish(&file, staged, &location))
+            .await
+            .map(|()| stored())
     }
 
     async fn abort(&mut self) -> Result<()> {

@@ -5,8 +5,9 @@ use std::{fmt, sync::Arc};
 use async_trait::async_trait;
 use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream::BoxStream};
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta, ObjectStore, PutMultipartOptions,
-    PutOptions, PutPayload, PutResult, Result, UploadPart, aws::AmazonS3, path::Path, prefix::PrefixStore,
+    CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload,
+    ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    UploadPart, aws::AmazonS3, path::Path, prefix::PrefixStore,
 };
 
 use crate::{
@@ -40,27 +41,44 @@ impl fmt::Debug for Bucket {
 
 #[async_trait]
 impl ObjectStore for Bucket {
-    async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
+    async fn put_opts(
+        &self,
+        location: &Path,
+        payload: PutPayload,
+        options: PutOptions,
+    ) -> Result<PutResult> {
         self.store.put_opts(location, payload, options).await.map_err(explain(&self.place))
     }
 
-    async fn put_multipart_opts(&self, location: &Path, options: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
-        let upload = self.store.put_multipart_opts(location, options).await.map_err(explain(&self.place))?;
+    async fn put_multipart_opts(
+        &self,
+        location: &Path,
+        options: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        let upload =
+            self.store.put_multipart_opts(location, options).await.map_err(explain(&self.place))?;
         Ok(Box::new(Upload { place: Arc::clone(&self.place), upload }))
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let result = self.store.get_opts(location, options).await.map_err(|error| match error {
-            Error::NotFound { .. } => {
-                Error::NotFound { path: location.to_string(), source: Failure::wrong(format!("{self}/{location} is missing")).into() }
-            }
+            Error::NotFound { .. } => Error::NotFound {
+                path: location.to_string(),
+                source: Failure::wrong(format!("{self}/{location} is missing")).into(),
+            },
             other => explain(&self.place)(other),
         })?;
         let GetResultPayload::Stream(chunks) = result.payload;
-        Ok(GetResult { payload: GetResultPayload::Stream(chunks.map_err(explain(&self.place)).boxed()), ..result })
+        Ok(GetResult {
+            payload: GetResultPayload::Stream(chunks.map_err(explain(&self.place)).boxed()),
+            ..result
+        })
     }
 
-    fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+    fn delete_stream(
+        &self,
+        locations: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
         self.store.delete_stream(locations).map_err(explain(&self.place)).boxed()
     }
 
@@ -68,7 +86,11 @@ impl ObjectStore for Bucket {
         self.store.list(prefix).map_err(explain(&self.place)).boxed()
     }
 
-    fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+    fn list_with_offset(
+        &self,
+        prefix: Option<&Path>,
+        offset: &Path,
+    ) -> BoxStream<'static, Result<ObjectMeta>> {
         self.store.list_with_offset(prefix, offset).map_err(explain(&self.place)).boxed()
     }
 
@@ -111,7 +133,12 @@ impl MultipartUpload for Upload {
 fn explain(place: &Arc<Place>) -> impl Fn(Error) -> Error + use<> {
     let place = Arc::clone(place);
     move |error| {
-        let unusable = || Failure::unreachable(format!("an answer from {place} can't be used: {}", root_cause(&error)));
+        let unusable = || {
+            Failure::unreachable(format!(
+                "an answer from {place} can't be used: {}",
+                root_cause(&error)
+            ))
+        };
         cause::<Failure>(&error).cloned().unwrap_or_else(unusable).into()
     }
 }

@@ -9,21 +9,40 @@ const KMS: &str = "aws:kms";
 const ALGORITHMS: [&str; 3] = [S3_MANAGED, KMS, "aws:kms:dsse"];
 
 /// Makes every upload request the configured encryption. A KMS key without an algorithm implies `aws:kms`.
-pub(super) fn configure(mut builder: AmazonS3Builder, access: &Access) -> Result<AmazonS3Builder, PlaceError> {
+pub(super) fn configure(
+    mut builder: AmazonS3Builder,
+    access: &Access,
+) -> Result<AmazonS3Builder, PlaceError> {
     let key = access.get("AWS_SSE_KMS_KEY_ID");
-    let Some(given) = access.get("AWS_SERVER_SIDE_ENCRYPTION").or(key.map(|_| KMS)) else { return Ok(builder) };
-    let Some(algorithm) = ALGORITHMS.into_iter().find(|algorithm| algorithm.eq_ignore_ascii_case(given)) else {
-        return Err(PlaceError::new(format!("AWS_SERVER_SIDE_ENCRYPTION is {given:?}; use one of {}", ALGORITHMS.join(", "))));
+    let Some(given) = access.get("AWS_SERVER_SIDE_ENCRYPTION").or(key.map(|_| KMS)) else {
+        return Ok(builder);
+    };
+    let Some(algorithm) =
+        ALGORITHMS.into_iter().find(|algorithm| algorithm.eq_ignore_ascii_case(given))
+    else {
+        return Err(PlaceError::new(format!(
+            "AWS_SERVER_SIDE_ENCRYPTION is {given:?}; use one of {}",
+            ALGORITHMS.join(", ")
+        )));
     };
     if key.is_some() && algorithm == S3_MANAGED {
-        return Err(PlaceError::new("AWS_SSE_KMS_KEY_ID cannot be used with AES256; set AWS_SERVER_SIDE_ENCRYPTION to aws:kms"));
+        return Err(PlaceError::new(
+            "AWS_SSE_KMS_KEY_ID cannot be used with AES256; set AWS_SERVER_SIDE_ENCRYPTION to aws:kms",
+        ));
     }
     if key.is_some_and(|key| !key.bytes().all(|byte| byte.is_ascii_graphic())) {
-        return Err(PlaceError::new("AWS_SSE_KMS_KEY_ID contains a space or an invisible character; copy the key ID again"));
+        return Err(PlaceError::new(
+            "AWS_SSE_KMS_KEY_ID contains a space or an invisible character; copy the key ID again",
+        ));
     }
-    for (name, value) in [("aws_server_side_encryption", Some(algorithm)), ("aws_sse_kms_key_id", key)] {
+    for (name, value) in
+        [("aws_server_side_encryption", Some(algorithm)), ("aws_sse_kms_key_id", key)]
+    {
         if let Some(value) = value {
-            builder = builder.with_config(name.parse().map_err(|error| PlaceError::new(root_cause(&error)))?, value);
+            builder = builder.with_config(
+                name.parse().map_err(|error| PlaceError::new(root_cause(&error)))?,
+                value,
+            );
         }
     }
     Ok(builder)

@@ -22,7 +22,9 @@ impl Endpoint {
     pub(super) fn new(bucket: &str, access: &Access) -> Result<Self, PlaceError> {
         let region = access.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
         if let Some((name, value)) = region.filter(|(_, value)| !is_region(value)) {
-            return Err(PlaceError::new(format!("{name} is {value:?}; give a region such as eu-central-1, or leave it out")));
+            return Err(PlaceError::new(format!(
+                "{name} is {value:?}; give a region such as eu-central-1, or leave it out"
+            )));
         }
         let endpoint = Self {
             bucket: bucket.to_owned(),
@@ -33,7 +35,9 @@ impl Endpoint {
         let url = endpoint.bucket_url(endpoint.first_region());
         match Url::parse(&url) {
             Ok(_) => Ok(endpoint),
-            Err(_) => Err(PlaceError::new(format!("{url} is no address; leave AWS_VIRTUAL_HOSTED_STYLE_REQUEST out"))),
+            Err(_) => Err(PlaceError::new(format!(
+                "{url} is no address; leave AWS_VIRTUAL_HOSTED_STYLE_REQUEST out"
+            ))),
         }
     }
 
@@ -50,20 +54,25 @@ impl Endpoint {
     }
 
     pub(super) fn is_aws(&self) -> bool {
-        let is_of_aws = |host: &str| [".amazonaws.com", ".amazonaws.com.cn"].iter().any(|domain| host.ends_with(domain));
+        let is_of_aws = |host: &str| {
+            [".amazonaws.com", ".amazonaws.com.cn"].iter().any(|domain| host.ends_with(domain))
+        };
         self.custom.as_ref().is_none_or(|url| url.host_str().is_some_and(is_of_aws))
     }
 
     /// The host, with its port where that is not the usual one.
     pub(super) fn host(&self, region: &str) -> String {
-        self.custom.as_ref().map_or_else(|| aws_host("s3", region), |url| url.authority().to_owned())
+        self.custom
+            .as_ref()
+            .map_or_else(|| aws_host("s3", region), |url| url.authority().to_owned())
     }
 
     /// Without a closing slash.
     pub(super) fn bucket_url(&self, region: &str) -> String {
         let (bucket, host) = (&self.bucket, self.host(region));
-        let (scheme, path) =
-            self.custom.as_ref().map_or(("https", ""), |url| (url.scheme(), &url[Position::BeforePath..Position::AfterPath]));
+        let (scheme, path) = self.custom.as_ref().map_or(("https", ""), |url| {
+            (url.scheme(), &url[Position::BeforePath..Position::AfterPath])
+        });
         let path = path.trim_end_matches('/');
         if self.is_virtual_hosted {
             let host = host.strip_prefix(&format!("{bucket}.")).unwrap_or(&host);
@@ -77,12 +86,16 @@ impl Endpoint {
 }
 
 pub(super) fn aws_host(service: &str, region: &str) -> String {
-    format!("{service}.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" })
+    format!(
+        "{service}.{region}.amazonaws.com{}",
+        if region.starts_with("cn-") { ".cn" } else { "" }
+    )
 }
 
 /// Whether a text can be a region. It becomes a part of a host's name.
 pub(super) fn is_region(text: &str) -> bool {
-    (1..=REGION_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    (1..=REGION_BYTES_MAX).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 #[cfg(test)]
@@ -90,8 +103,12 @@ mod tests {
     use super::*;
 
     fn url(variables: &[(&str, &str)]) -> Result<String, String> {
-        let access = Access::from_variables(|name| Some(variables.iter().find(|(set, _)| *set == name)?.1.to_owned()));
-        Endpoint::new("b", &access).map(|endpoint| endpoint.bucket_url(endpoint.first_region())).map_err(|error| error.to_string())
+        let access = Access::from_variables(|name| {
+            Some(variables.iter().find(|(set, _)| *set == name)?.1.to_owned())
+        });
+        Endpoint::new("b", &access)
+            .map(|endpoint| endpoint.bucket_url(endpoint.first_region()))
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -99,11 +116,23 @@ mod tests {
         let hosted = ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "True");
         for (variables, expected) in [
             (&[][..], "https://s3.us-east-1.amazonaws.com/b"),
-            (&[("AWS_REGION", "eu-central-1\r"), ("AWS_DEFAULT_REGION", "other")], "https://s3.eu-central-1.amazonaws.com/b"),
-            (&[("AWS_REGION", ""), ("AWS_DEFAULT_REGION", "cn-north-1"), hosted], "https://b.s3.cn-north-1.amazonaws.com.cn"),
+            (
+                &[("AWS_REGION", "eu-central-1\r"), ("AWS_DEFAULT_REGION", "other")],
+                "https://s3.eu-central-1.amazonaws.com/b",
+            ),
+            (
+                &[("AWS_REGION", ""), ("AWS_DEFAULT_REGION", "cn-north-1"), hosted],
+                "https://b.s3.cn-north-1.amazonaws.com.cn",
+            ),
             (&[("AWS_ENDPOINT_URL", "http://storage.test:9000/")], "http://storage.test:9000/b"),
             (&[("AWS_ENDPOINT_URL", "https://storage.test/b")], "https://storage.test/b"),
-            (&[("AWS_ENDPOINT_URL", "https://other.test"), ("AWS_ENDPOINT_URL_S3", "https://s3.test/api")], "https://s3.test/api/b"),
+            (
+                &[
+                    ("AWS_ENDPOINT_URL", "https://other.test"),
+                    ("AWS_ENDPOINT_URL_S3", "https://s3.test/api"),
+                ],
+                "https://s3.test/api/b",
+            ),
             (&[("AWS_ENDPOINT_URL", "https://storage.test"), hosted], "https://b.storage.test"),
             (&[("AWS_ENDPOINT_URL", "https://b.storage.test"), hosted], "https://b.storage.test"),
         ] {
@@ -118,10 +147,16 @@ mod tests {
             &[("AWS_ENDPOINT_URL", "https://key:hidden@storage.test")],
             &[("AWS_REGION", "storage.test/")],
             &[("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "perhaps")],
-            &[("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true"), ("AWS_ENDPOINT_URL", "http://127.0.0.1:9000")],
+            &[
+                ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true"),
+                ("AWS_ENDPOINT_URL", "http://127.0.0.1:9000"),
+            ],
         ] {
             let error = url(variables).unwrap_err();
-            assert!(error.contains(variables[0].0) && !error.contains("hidden"), "{variables:?}: {error}");
+            assert!(
+                error.contains(variables[0].0) && !error.contains("hidden"),
+                "{variables:?}: {error}"
+            );
         }
     }
 }

@@ -12,7 +12,10 @@ mod transport;
 
 use std::time::Duration;
 
-use object_store::{BackoffConfig, RetryConfig, aws::AmazonS3Builder, client::HttpClient, path::Path, prefix::PrefixStore};
+use object_store::{
+    BackoffConfig, RetryConfig, aws::AmazonS3Builder, client::HttpClient, path::Path,
+    prefix::PrefixStore,
+};
 
 use self::{
     bucket::Bucket,
@@ -29,13 +32,22 @@ use crate::{
 
 /// Bridges a passing failure within a few seconds. Backoff over an outage is the caller's.
 const RETRIES: RetryConfig = RetryConfig {
-    backoff: BackoffConfig { init_backoff: Duration::from_millis(100), max_backoff: Duration::from_secs(1), base: 2.0 },
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(100),
+        max_backoff: Duration::from_secs(1),
+        base: 2.0,
+    },
     max_retries: 4,
     // A long download is resumed too.
     retry_timeout: Duration::from_secs(24 * 3600),
 };
 
-pub(crate) fn open(place: &Place, bucket: &str, prefix: &Path, access: &Access) -> Result<Bucket, PlaceError> {
+pub(crate) fn open(
+    place: &Place,
+    bucket: &str,
+    prefix: &Path,
+    access: &Access,
+) -> Result<Bucket, PlaceError> {
     let endpoint = Endpoint::new(bucket, access)?;
     let url = endpoint.bucket_url(endpoint.first_region());
     let credentials = Credentials::new(place, access, &endpoint, RETRIES)?;
@@ -51,6 +63,8 @@ pub(crate) fn open(place: &Place, bucket: &str, prefix: &Path, access: &Access) 
         .with_retry(RETRIES)
         .with_http_connector(Connector(HttpClient::new(signer)))
         .build()
-        .map_err(|error| PlaceError::new(format!("{place} can't be used: {}", root_cause(&error))))?;
+        .map_err(|error| {
+            PlaceError::new(format!("{place} can't be used: {}", root_cause(&error)))
+        })?;
     Ok(Bucket::new(place.clone(), PrefixStore::new(store, prefix.clone())))
 }

@@ -24,7 +24,11 @@ pub(super) enum Action {
 impl Action {
     pub(super) fn of(request: &HttpRequest) -> Self {
         match *request.method() {
-            Method::GET if request.uri().query().is_some_and(|query| query.contains("list-type=")) => Self::List,
+            Method::GET
+                if request.uri().query().is_some_and(|query| query.contains("list-type=")) =>
+            {
+                Self::List
+            }
             Method::GET | Method::HEAD => Self::Read,
             Method::DELETE => Self::Delete,
             _ => Self::Write,
@@ -68,33 +72,62 @@ impl Refusal<'_> {
         // MinIO names its region in every error.
         let is_cause = self.status.is_redirection()
             || self.status == StatusCode::BAD_REQUEST
-                && (self.body.is_empty() || ["Authorization", "Region", "Location"].iter().any(|word| self.code().contains(word)));
+                && (self.body.is_empty()
+                    || ["Authorization", "Region", "Location"]
+                        .iter()
+                        .any(|word| self.code().contains(word)));
         region.filter(|region| is_cause && is_region(region) && *region != self.region)
     }
 
     /// Whether the same request may succeed a moment later.
     pub(super) fn is_transient(&self) -> bool {
-        let is_passing = self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED
-            || matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT | StatusCode::CONFLICT)
-            || matches!(self.code(), "RequestTimeout" | "IncompleteBody" | "BadDigest" | "XAmzContentSHA256Mismatch");
+        let is_passing = self.status.is_server_error()
+            && self.status != StatusCode::NOT_IMPLEMENTED
+            || matches!(
+                self.status,
+                StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT | StatusCode::CONFLICT
+            )
+            || matches!(
+                self.code(),
+                "RequestTimeout" | "IncompleteBody" | "BadDigest" | "XAmzContentSHA256Mismatch"
+            );
         is_passing && !self.is_full()
     }
 
     pub(super) fn failure(&self, now: Timestamp) -> Failure {
         let (place, host) = (self.place, self.endpoint.host(self.region));
         if self.is_full() {
-            Failure::unreachable(format!("{place} is full ({}); make room there, or shorten --archive-keep", self.answer()))
-        } else if let Some(message) = self.wrong_clock(now).or_else(|| self.wrong_region()).or_else(|| self.wrong_setting(&host)) {
+            Failure::unreachable(format!(
+                "{place} is full ({}); make room there, or shorten --archive-keep",
+                self.answer()
+            ))
+        } else if let Some(message) = self
+            .wrong_clock(now)
+            .or_else(|| self.wrong_region())
+            .or_else(|| self.wrong_setting(&host))
+        {
             Failure::wrong(message)
         } else if self.status == StatusCode::PAYLOAD_TOO_LARGE || self.code() == "EntityTooLarge" {
             let advice = "raise the request size limit of the object store, and of any proxy in front of it, to at least 64 MiB";
-            Failure::wrong(format!("{host} rejected an upload because of its size ({}); {advice}", self.answer()))
-        } else if self.is_transient() || matches!(self.code(), "NoSuchUpload" | "RequestTimeTooSkewed") {
+            Failure::wrong(format!(
+                "{host} rejected an upload because of its size ({}); {advice}",
+                self.answer()
+            ))
+        } else if self.is_transient()
+            || matches!(self.code(), "NoSuchUpload" | "RequestTimeTooSkewed")
+        {
             Failure::unreachable(format!("{host} can't serve now: {}", self.answer()))
         } else if self.code().is_empty() && !self.body.is_empty() || self.status.is_success() {
-            Failure::wrong(format!("{host} is no object storage: it answers {} with other content; correct AWS_ENDPOINT_URL", self.status))
+            Failure::wrong(format!(
+                "{host} is no object storage: it answers {} with other content; correct AWS_ENDPOINT_URL",
+                self.status
+            ))
         } else {
-            Failure::wrong(format!("{host} refuses to {} {place}: {}", self.action.verb(), self.answer()))
+            Failure::wrong(format!(
+                "{host} refuses to {} {place}: {}",
+                self.action.verb(),
+                self.answer()
+            ))
         }
     }
 
@@ -102,7 +135,8 @@ impl Refusal<'_> {
         let theirs = DateTimeParser::new().parse_timestamp(self.header(DATE.as_str())?).ok()?;
         let behind = theirs.as_second() - now.as_second();
         let minutes = (behind.abs() + 30) / 60;
-        let is_cause = self.code() == "RequestTimeTooSkewed" || self.status == StatusCode::FORBIDDEN && self.body.is_empty();
+        let is_cause = self.code() == "RequestTimeTooSkewed"
+            || self.status == StatusCode::FORBIDDEN && self.body.is_empty();
         (is_cause && minutes >= SKEW_MINUTES_MAX).then(|| {
             let side = if behind > 0 { "behind" } else { "ahead of" };
             format!(
@@ -113,14 +147,17 @@ impl Refusal<'_> {
 
     fn wrong_region(&self) -> Option<String> {
         match (self.other_region(), self.endpoint.configured_region()) {
-            (Some(region), Some((name, value))) => {
-                Some(format!("the bucket is in {region}, and {name} says {value}; correct it, or leave it out"))
-            }
+            (Some(region), Some((name, value))) => Some(format!(
+                "the bucket is in {region}, and {name} says {value}; correct it, or leave it out"
+            )),
             _ if self.status.is_redirection() => {
                 let region = self.header("x-amz-bucket-region").filter(|region| is_region(region));
                 let region = region.map(|region| format!(", in {region}")).unwrap_or_default();
                 let host = self.endpoint.host(self.region);
-                Some(format!("{host} says that the bucket is elsewhere{region} ({}); correct AWS_ENDPOINT_URL or AWS_REGION", self.status))
+                Some(format!(
+                    "{host} says that the bucket is elsewhere{region} ({}); correct AWS_ENDPOINT_URL or AWS_REGION",
+                    self.status
+                ))
             }
             _ => None,
         }
@@ -132,22 +169,36 @@ impl Refusal<'_> {
         let is_temporary = self.credential.token.is_some();
         let (cause, advice) = match (self.code(), self.status) {
             ("NoSuchBucket", _) => {
-                return Some(format!("there is no bucket `{}` at {host}; make it, or correct --archive", self.endpoint.bucket()));
+                return Some(format!(
+                    "there is no bucket `{}` at {host}; make it, or correct --archive",
+                    self.endpoint.bucket()
+                ));
             }
             ("InvalidAccessKeyId", _) if is_temporary => (
                 format!("{host} does not know the temporary key {key}, which may have expired"),
                 "renew the key and AWS_SESSION_TOKEN, or correct AWS_ENDPOINT_URL",
             ),
-            ("InvalidAccessKeyId", _) => (format!("{host} does not know the key {key}"), "correct AWS_ACCESS_KEY_ID, or AWS_ENDPOINT_URL"),
-            ("SignatureDoesNotMatch", _) => (format!("the secret does not belong to the key {key}"), "correct AWS_SECRET_ACCESS_KEY"),
-            ("ExpiredToken" | "InvalidToken", _) => {
-                (format!("the session of the key {key} is not valid any more"), "renew AWS_SESSION_TOKEN")
-            }
-            ("InvalidObjectState", _) => {
-                (format!("objects of {place} were moved to cold storage"), "bring them back, and remove the bucket's rule that moves them")
-            }
+            ("InvalidAccessKeyId", _) => (
+                format!("{host} does not know the key {key}"),
+                "correct AWS_ACCESS_KEY_ID, or AWS_ENDPOINT_URL",
+            ),
+            ("SignatureDoesNotMatch", _) => (
+                format!("the secret does not belong to the key {key}"),
+                "correct AWS_SECRET_ACCESS_KEY",
+            ),
+            ("ExpiredToken" | "InvalidToken", _) => (
+                format!("the session of the key {key} is not valid any more"),
+                "renew AWS_SESSION_TOKEN",
+            ),
+            ("InvalidObjectState", _) => (
+                format!("objects of {place} were moved to cold storage"),
+                "bring them back, and remove the bucket's rule that moves them",
+            ),
             (code, StatusCode::FORBIDDEN) if code == "AccessDenied" || self.body.is_empty() => {
-                let advice = if self.message().is_some_and(|message| message.to_ascii_lowercase().contains("kms")) {
+                let advice = if self
+                    .message()
+                    .is_some_and(|message| message.to_ascii_lowercase().contains("kms"))
+                {
                     "it needs kms:GenerateDataKey and kms:Decrypt on the KMS key"
                 } else {
                     "it needs s3:ListBucket, GetObject, PutObject and DeleteObject there"
@@ -156,26 +207,49 @@ impl Refusal<'_> {
             }
             _ => return None,
         };
-        let quoted = self.message().filter(|message| message.trim_end_matches('.') != "Access Denied");
-        Some(format!("{cause}{}; {advice}", quoted.map(|message| format!(" ({host} responded: {message})")).unwrap_or_default()))
+        let quoted =
+            self.message().filter(|message| message.trim_end_matches('.') != "Access Denied");
+        Some(format!(
+            "{cause}{}; {advice}",
+            quoted.map(|message| format!(" ({host} responded: {message})")).unwrap_or_default()
+        ))
     }
 
     /// The provider's own message, without any credential that it repeats.
     fn message(&self) -> Option<String> {
         let AwsCredential { key_id, token, .. } = self.credential;
-        let mut message = self.element("Message").filter(|message| !message.trim().is_empty())?.replace(key_id, &abbreviated(key_id));
+        let mut message = self
+            .element("Message")
+            .filter(|message| !message.trim().is_empty())?
+            .replace(key_id, &abbreviated(key_id));
         if let Some(token) = token {
             message = message.replace(token, "…");
         }
-        let entities = [("&quot;", "\""), ("&#34;", "\""), ("&apos;", "'"), ("&#39;", "'"), ("&lt;", "<"), ("&gt;", ">"), ("&amp;", "&")];
-        Some(one_line(&entities.into_iter().fold(message, |message, (entity, character)| message.replace(entity, character))))
+        let entities = [
+            ("&quot;", "\""),
+            ("&#34;", "\""),
+            ("&apos;", "'"),
+            ("&#39;", "'"),
+            ("&lt;", "<"),
+            ("&gt;", ">"),
+            ("&amp;", "&"),
+        ];
+        Some(one_line(
+            &entities
+                .into_iter()
+                .fold(message, |message, (entity, character)| message.replace(entity, character)),
+        ))
     }
 
     /// As MinIO, Ceph and Backblaze say it.
     fn is_full(&self) -> bool {
         self.status == StatusCode::INSUFFICIENT_STORAGE
-            || ["StorageFull", "QuotaExceeded", "InsufficientCapacity"].iter().any(|code| self.code().ends_with(code))
-            || self.element("Message").is_some_and(|message| message.contains("storage cap exceeded"))
+            || ["StorageFull", "QuotaExceeded", "InsufficientCapacity"]
+                .iter()
+                .any(|code| self.code().ends_with(code))
+            || self
+                .element("Message")
+                .is_some_and(|message| message.contains("storage cap exceeded"))
     }
 
     /// The status, and the storage's own words.

@@ -28,10 +28,16 @@ pub(super) struct Overloaded(StatusCode);
 impl HttpService for RoleService {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if let Some(path) = &self.token_file {
-            let unusable = |reason: &str| not_retried(Failure::wrong(format!("the token file {} {reason}", path.display())));
-            let token = tokio::fs::read_to_string(path).await.map_err(|error| unusable(&format!("cannot be read: {error}")))?;
+            let unusable = |reason: &str| {
+                not_retried(Failure::wrong(format!("the token file {} {reason}", path.display())))
+            };
+            let token = tokio::fs::read_to_string(path)
+                .await
+                .map_err(|error| unusable(&format!("cannot be read: {error}")))?;
             let token = HeaderValue::from_str(token.trim_start_matches('\u{feff}').trim());
-            request.headers_mut().insert(AUTHORIZATION, token.map_err(|_| unusable("must contain a single line"))?);
+            request
+                .headers_mut()
+                .insert(AUTHORIZATION, token.map_err(|_| unusable("must contain a single line"))?);
         }
         let response = self.transport.call(request).await?;
         let status = response.status();

@@ -13,7 +13,9 @@ use http_body_util::BodyExt;
 use md5::{Digest as _, Md5};
 use object_store::{
     aws::{AwsAuthorizer, AwsCredential},
-    client::{HttpError, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody, HttpService},
+    client::{
+        HttpError, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody, HttpService,
+    },
 };
 use ring::digest::{Context, Digest, SHA256};
 
@@ -45,8 +47,15 @@ pub(super) struct Signer {
 }
 
 impl Signer {
-    pub(super) fn new(place: Place, endpoint: Endpoint, credentials: Credentials, transport: Transport) -> Self {
-        let region = endpoint.configured_region().map_or_else(OnceLock::new, |(_, region)| region.to_owned().into());
+    pub(super) fn new(
+        place: Place,
+        endpoint: Endpoint,
+        credentials: Credentials,
+        transport: Transport,
+    ) -> Self {
+        let region = endpoint
+            .configured_region()
+            .map_or_else(OnceLock::new, |(_, region)| region.to_owned().into());
         Self { place, endpoint, credentials, transport, region }
     }
 
@@ -54,7 +63,8 @@ impl Signer {
     async fn exchange(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         let credential = self.credentials.get().await.map_err(not_retried)?;
         let (action, digests) = (Action::of(request), digests(request.body()).await?);
-        let mut region = self.region.get().map_or(self.endpoint.first_region(), String::as_str).to_owned();
+        let mut region =
+            self.region.get().map_or(self.endpoint.first_region(), String::as_str).to_owned();
         let mut may_move = self.endpoint.configured_region().is_none();
         loop {
             let signed = self.sign(request, &region, &credential, &digests).map_err(not_retried)?;
@@ -63,7 +73,11 @@ impl Signer {
                 self.region.get_or_init(|| region);
                 return Ok(HttpResponse::from_parts(head, body));
             }
-            let body = read(body, if head.status.is_success() { PAGE_BYTES_MAX } else { REFUSAL_BYTES_MAX }).await?;
+            let body = read(
+                body,
+                if head.status.is_success() { PAGE_BYTES_MAX } else { REFUSAL_BYTES_MAX },
+            )
+            .await?;
             let text = String::from_utf8_lossy(&body);
             // Any web page would be parsed as an empty listing.
             if head.status.is_success() && text.contains("</ListBucketResult>") {
@@ -78,8 +92,16 @@ impl Signer {
                 return Ok(HttpResponse::from_parts(head, body.into()));
             }
             let (place, endpoint, credential) = (&self.place, &self.endpoint, &*credential);
-            let refusal =
-                Refusal { place, endpoint, region: &region, credential, action, status: head.status, headers: &head.headers, body: &text };
+            let refusal = Refusal {
+                place,
+                endpoint,
+                region: &region,
+                credential,
+                action,
+                status: head.status,
+                headers: &head.headers,
+                body: &text,
+            };
             if refusal.is_absent_object() {
                 if action == Action::Delete {
                     head.status = StatusCode::NO_CONTENT;
@@ -92,31 +114,53 @@ impl Signer {
                     self.region.get_or_init(|| region.clone());
                 }
                 let failure = refusal.failure(jiff::Timestamp::now());
-                return Err(if refusal.is_transient() { retried(failure) } else { not_retried(failure) });
+                return Err(if refusal.is_transient() {
+                    retried(failure)
+                } else {
+                    not_retried(failure)
+                });
             };
             (region, may_move) = (other, false);
         }
     }
 
-    fn sign(&self, request: &HttpRequest, region: &str, credential: &AwsCredential, digests: &Digests) -> Result<HttpRequest, Failure> {
-        let unsigned =
-            |error: &(dyn std::error::Error + 'static)| Failure::wrong(format!("{} can't be used: {}", self.place, root_cause(error)));
+    fn sign(
+        &self,
+        request: &HttpRequest,
+        region: &str,
+        credential: &AwsCredential,
+        digests: &Digests,
+    ) -> Result<HttpRequest, Failure> {
+        let unsigned = |error: &(dyn std::error::Error + 'static)| {
+            Failure::wrong(format!("{} can't be used: {}", self.place, root_cause(error)))
+        };
         let mut request = request.clone();
-        let url = request.uri().to_string().replacen(&self.endpoint.host(self.endpoint.first_region()), &self.endpoint.host(region), 1);
+        let url = request.uri().to_string().replacen(
+            &self.endpoint.host(self.endpoint.first_region()),
+            &self.endpoint.host(region),
+            1,
+        );
         *request.uri_mut() = url.parse().map_err(|error| unsigned(&error))?;
         // AWS rejects an upload without this header if the bucket has Object Lock.
         if request.method() == Method::PUT {
-            request.headers_mut().insert("content-md5", HeaderValue::from_str(&digests.md5).map_err(|error| unsigned(&error))?);
+            request.headers_mut().insert(
+                "content-md5",
+                HeaderValue::from_str(&digests.md5).map_err(|error| unsigned(&error))?,
+            );
         }
         let authorizer = AwsAuthorizer::new(credential, "s3", region);
-        authorizer.try_authorize(&mut request, Some(digests.sha256.as_ref())).map_err(|error| unsigned(&error))?;
+        authorizer
+            .try_authorize(&mut request, Some(digests.sha256.as_ref()))
+            .map_err(|error| unsigned(&error))?;
         Ok(request)
     }
 
     /// Learns the region by a request without a body. The request that follows reports any failure.
     async fn find_region(&self) {
         let url = self.endpoint.bucket_url(self.endpoint.first_region());
-        if let Ok(request) = http::Request::builder().method(Method::HEAD).uri(url).body(HttpRequestBody::empty()) {
+        if let Ok(request) =
+            http::Request::builder().method(Method::HEAD).uri(url).body(HttpRequestBody::empty())
+        {
             let _ = self.exchange(&request).await;
         }
     }
@@ -135,10 +179,12 @@ impl HttpService for Signer {
 /// Whether a page of a listing is truncated without leading to the next page. `object_store` would treat a page without a token as the
 /// last one, and would follow a repeated token forever.
 fn is_dead_end(request: &HttpRequest, page: &str) -> bool {
-    let mut query = url::form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
+    let mut query =
+        url::form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
     match element(page, "NextContinuationToken").filter(|token| !token.is_empty()) {
         Some(next) => query.any(|(name, sent)| name == "continuation-token" && sent == next),
-        None => element(page, "IsTruncated").is_some_and(|truncated| truncated.trim().eq_ignore_ascii_case("true")),
+        None => element(page, "IsTruncated")
+            .is_some_and(|truncated| truncated.trim().eq_ignore_ascii_case("true")),
     }
 }
 
@@ -162,7 +208,9 @@ async fn digests(body: &HttpRequestBody) -> Result<Digests, HttpError> {
     if body.content_length() <= SMALL_BODY_BYTES_MAX {
         return Ok(hash());
     }
-    tokio::task::spawn_blocking(hash).await.map_err(|error| not_retried(Failure::unreachable(error.to_string())))
+    tokio::task::spawn_blocking(hash)
+        .await
+        .map_err(|error| not_retried(Failure::unreachable(error.to_string())))
 }
 
 /// The beginning of a body: all of it, or a little more than `bytes_max`.

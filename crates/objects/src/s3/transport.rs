@@ -22,7 +22,8 @@ use kvstore_tls::Trust;
 use object_store::{
     ClientOptions,
     client::{
-        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody, HttpService,
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+        HttpResponse, HttpResponseBody, HttpService,
     },
 };
 use reqwest::{NoProxy, Proxy};
@@ -78,11 +79,17 @@ impl Transport {
             .retry(reqwest::retry::never())
             .no_proxy();
         let builder = if url.starts_with("https:") {
-            let trust = access.get("AWS_CA_BUNDLE").map_or(Trust::System, |file| Trust::SystemAndFile(Path::new(file)));
-            let builder = builder.tls_backend_preconfigured(kvstore_tls::client_config(trust).map_err(PlaceError::new)?);
+            let trust = access
+                .get("AWS_CA_BUNDLE")
+                .map_or(Trust::System, |file| Trust::SystemAndFile(Path::new(file)));
+            let builder = builder.tls_backend_preconfigured(
+                kvstore_tls::client_config(trust).map_err(PlaceError::new)?,
+            );
             proxy(access)?.into_iter().fold(builder, reqwest::ClientBuilder::proxy)
         } else {
-            builder.tls_backend_preconfigured(kvstore_tls::config_without_authorities().map_err(PlaceError::new)?)
+            builder.tls_backend_preconfigured(
+                kvstore_tls::config_without_authorities().map_err(PlaceError::new)?,
+            )
         };
         let client = builder.build().map_err(|error| PlaceError::new(root_cause(&error)))?;
         Ok(Self { client, buffered_bytes: AtomicU64::new(BUFFERED_BYTES_MIN) })
@@ -90,12 +97,18 @@ impl Transport {
 
     async fn send(&self, request: HttpRequest, host: &str) -> Result<reqwest::Response, HttpError> {
         let (mut head, body) = request.into_parts();
-        let (length, progress, begun) = (body.content_length() as u64, Arc::new(Notify::new()), Instant::now());
+        let (length, progress, begun) =
+            (body.content_length() as u64, Arc::new(Notify::new()), Instant::now());
         if matches!(head.method, Method::PUT | Method::POST) {
             head.headers.insert(CONTENT_LENGTH, length.into());
         }
-        let body = if length == 0 { reqwest::Body::default() } else { watched(&body, Arc::clone(&progress)) };
-        let request = reqwest::Request::try_from(http::Request::from_parts(head, body)).map_err(|error| broken(host, error))?;
+        let body = if length == 0 {
+            reqwest::Body::default()
+        } else {
+            watched(&body, Arc::clone(&progress))
+        };
+        let request = reqwest::Request::try_from(http::Request::from_parts(head, body))
+            .map_err(|error| broken(host, error))?;
         let silence = self.silence(&progress, length, request.url().origin().ascii_serialization());
         tokio::select! {
             biased;
@@ -114,11 +127,16 @@ impl Transport {
     /// The time for buffers to drain is granted only while the server answers other requests, which indicates a slow link.
     async fn silence(&self, progress: &Notify, length: u64, origin: String) -> Duration {
         let buffered = length.min(self.buffered_bytes.load(Ordering::Relaxed));
-        let (draining, mut silence) = (Duration::from_secs(buffered / BYTES_PER_SECOND_MIN), Duration::ZERO);
+        let (draining, mut silence) =
+            (Duration::from_secs(buffered / BYTES_PER_SECOND_MIN), Duration::ZERO);
         loop {
             let is_alive = async {
                 let next = sleep(SILENCE_MAX);
-                let is_alive = silence.is_zero() || matches!(timeout(SILENCE_MAX, self.client.head(&origin).send()).await, Ok(Ok(_)));
+                let is_alive = silence.is_zero()
+                    || matches!(
+                        timeout(SILENCE_MAX, self.client.head(&origin).send()).await,
+                        Ok(Ok(_))
+                    );
                 next.await;
                 is_alive
             };
@@ -146,7 +164,10 @@ impl HttpService for Transport {
         let frames = stream::try_unfold((body, host), |(mut body, host)| async move {
             let frame: Option<Result<Frame<Bytes>, _>> =
                 timeout(SILENCE_MAX, body.frame()).await.map_err(|_| silent(&host, SILENCE_MAX))?;
-            Ok(frame.transpose().map_err(|error| broken(&host, error))?.map(|frame| (frame, (body, host))))
+            Ok(frame
+                .transpose()
+                .map_err(|error| broken(&host, error))?
+                .map(|frame| (frame, (body, host))))
         });
         Ok(HttpResponse::from_parts(head, HttpResponseBody::new(StreamBody::new(frames))))
     }
@@ -169,13 +190,21 @@ pub(super) fn chunks(body: &HttpRequestBody) -> impl Iterator<Item = Bytes> + us
 }
 
 fn watched(body: &HttpRequestBody, progress: Arc<Notify>) -> reqwest::Body {
-    let pieces = chunks(body)
-        .flat_map(|chunk| (0..chunk.len()).step_by(PIECE_BYTES).map(move |at| chunk.slice(at..chunk.len().min(at + PIECE_BYTES))));
-    reqwest::Body::wrap_stream(stream::iter(pieces).inspect(move |_| progress.notify_one()).map(Ok::<_, Infallible>))
+    let pieces = chunks(body).flat_map(|chunk| {
+        (0..chunk.len())
+            .step_by(PIECE_BYTES)
+            .map(move |at| chunk.slice(at..chunk.len().min(at + PIECE_BYTES)))
+    });
+    reqwest::Body::wrap_stream(
+        stream::iter(pieces).inspect(move |_| progress.notify_one()).map(Ok::<_, Infallible>),
+    )
 }
 
 fn silent(host: &str, time: Duration) -> HttpError {
-    not_retried(Failure::unreachable(format!("{host} does not answer: nothing came for {} s", time.as_secs())))
+    not_retried(Failure::unreachable(format!(
+        "{host} does not answer: nothing came for {} s",
+        time.as_secs()
+    )))
 }
 
 fn broken(host: &str, error: reqwest::Error) -> HttpError {
@@ -185,14 +214,17 @@ fn broken(host: &str, error: reqwest::Error) -> HttpError {
         return not_retried(Failure::wrong(kvstore_tls::told(fault, host, "AWS_CA_BUNDLE")));
     }
     if error.is_timeout() {
-        return not_retried(Failure::unreachable(format!("{host} does not answer: the connection timed out")));
+        return not_retried(Failure::unreachable(format!(
+            "{host} does not answer: the connection timed out"
+        )));
     }
     retried(Failure::unreachable(format!("{host} does not answer: {}", root_cause(&error))))
 }
 
 fn proxy(access: &Access) -> Result<Option<Proxy>, PlaceError> {
     let Some((name, url)) = access.first(&["https_proxy", "HTTPS_PROXY"]) else { return Ok(None) };
-    let proxy = Proxy::https(url).map_err(|_| PlaceError::new(format!("{name} is no address; give http://HOST:PORT")))?;
+    let proxy = Proxy::https(url)
+        .map_err(|_| PlaceError::new(format!("{name} is no address; give http://HOST:PORT")))?;
     let except = access.first(&["no_proxy", "NO_PROXY"]).map_or("", |(_, hosts)| hosts);
     Ok(Some(proxy.no_proxy(NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{except}")))))
 }

@@ -4,7 +4,12 @@ use futures_util::TryStreamExt;
 use object_store::{Error, ObjectStore, ObjectStoreExt, path::Path};
 
 pub(crate) async fn names(store: &dyn ObjectStore, prefix: &str) -> Vec<String> {
-    store.list(Some(&prefix.into())).map_ok(|object| object.location.to_string()).try_collect().await.unwrap()
+    store
+        .list(Some(&prefix.into()))
+        .map_ok(|object| object.location.to_string())
+        .try_collect()
+        .await
+        .unwrap()
 }
 
 /// Takes an empty place.
@@ -16,7 +21,12 @@ pub(crate) async fn holds(store: &dyn ObjectStore) {
     }
     assert_eq!(names(store, "a").await, log);
     let (prefix, offset) = (Path::from("a"), Path::from("a/log/5"));
-    let later: Vec<_> = store.list_with_offset(Some(&prefix), &offset).map_ok(|object| object.location).try_collect().await.unwrap();
+    let later: Vec<_> = store
+        .list_with_offset(Some(&prefix), &offset)
+        .map_ok(|object| object.location)
+        .try_collect()
+        .await
+        .unwrap();
     assert_eq!(later, ["a/log/6".into(), "a/log/7".into()]);
     assert_eq!(store.get_range(&offset, 2..5).await.unwrap(), "log");
     assert_eq!(store.head(&offset).await.unwrap().size, 7);
@@ -32,7 +42,8 @@ pub(crate) async fn holds(store: &dyn ObjectStore) {
     let content: Vec<u8> = (0..(5 << 20) + 1000).map(|at| (at % 251) as u8).collect();
     let (head, tail) = content.split_at(5 << 20);
     let mut upload = store.put_multipart(&"files/whole".into()).await.unwrap();
-    let (first, second) = (upload.put_part(head.to_vec().into()), upload.put_part(tail.to_vec().into()));
+    let (first, second) =
+        (upload.put_part(head.to_vec().into()), upload.put_part(tail.to_vec().into()));
     second.await.unwrap();
     first.await.unwrap();
     assert_eq!(names(store, "files").await, [""; 0], "an upload is unseen until it is complete");

@@ -34,10 +34,17 @@ async fn roles_of_instances_containers_and_web_identities_sign_requests() {
     });
     let (mock, token) = (mock.unwrap(), tempfile::NamedTempFile::new().unwrap());
     std::fs::write(&token, "identity").unwrap();
-    let (token, url) = (token.path().to_str().unwrap(), format!("http://127.0.0.1:{}/container", mock.port()));
+    let (token, url) =
+        (token.path().to_str().unwrap(), format!("http://127.0.0.1:{}/container", mock.port()));
     for (more, fetches) in [
         (&[][..], 3),
-        (&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url), ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token)], 1),
+        (
+            &[
+                ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url),
+                ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token),
+            ],
+            1,
+        ),
         (&[("AWS_ROLE_ARN", "arn"), ("AWS_WEB_IDENTITY_TOKEN_FILE", token)], 1),
     ] {
         let (store, before) = (opened(PLACE, &without_keys(&mock, more)), mock.requests().len());
@@ -47,22 +54,44 @@ async fn roles_of_instances_containers_and_web_identities_sign_requests() {
         let requests = mock.requests().split_off(before);
         assert_eq!(requests.len(), fetches + 2, "{requests:?}");
         let last = requests.last().unwrap();
-        assert!(last.header("authorization").contains("=ASIAROLE/") && last.header("x-amz-security-token") == "session", "{last:?}");
+        assert!(
+            last.header("authorization").contains("=ASIAROLE/")
+                && last.header("x-amz-security-token") == "session",
+            "{last:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn missing_credentials_are_named_and_no_token_is_shown() {
-    let (mock, token) =
-        (StorageProxy::mock(|_| Answer::error(403, "AccessDenied", "no")).unwrap(), tempfile::NamedTempFile::new().unwrap());
+    let (mock, token) = (
+        StorageProxy::mock(|_| Answer::error(403, "AccessDenied", "no")).unwrap(),
+        tempfile::NamedTempFile::new().unwrap(),
+    );
     std::fs::write(&token, "hidden").unwrap();
     for (more, advice) in [
-        (&[][..], "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; profiles in ~/.aws are not read"),
-        (&[("AWS_ACCESS_KEY_ID", "key")], "AWS_ACCESS_KEY_ID is set; set AWS_SECRET_ACCESS_KEY too"),
-        (&[("AWS_ACCESS_KEY_ID", "a\nb"), ("AWS_SECRET_ACCESS_KEY", "hidden")], "AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN has a space"),
-        (&[("AWS_ROLE_ARN", "arn"), ("AWS_WEB_IDENTITY_TOKEN_FILE", token.path().to_str().unwrap())], "AWS_ROLE_ARN can't be assumed: "),
+        (
+            &[][..],
+            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; profiles in ~/.aws are not read",
+        ),
+        (
+            &[("AWS_ACCESS_KEY_ID", "key")],
+            "AWS_ACCESS_KEY_ID is set; set AWS_SECRET_ACCESS_KEY too",
+        ),
+        (
+            &[("AWS_ACCESS_KEY_ID", "a\nb"), ("AWS_SECRET_ACCESS_KEY", "hidden")],
+            "AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN has a space",
+        ),
+        (
+            &[
+                ("AWS_ROLE_ARN", "arn"),
+                ("AWS_WEB_IDENTITY_TOKEN_FILE", token.path().to_str().unwrap()),
+            ],
+            "AWS_ROLE_ARN can't be assumed: ",
+        ),
     ] {
-        let (fault, text) = explained(opened(PLACE, &without_keys(&mock, more)).list_with_delimiter(None).await);
+        let (fault, text) =
+            explained(opened(PLACE, &without_keys(&mock, more)).list_with_delimiter(None).await);
         let is_named = text.starts_with(&format!("no credentials for {PLACE}: {advice}"));
         assert!(fault == Fault::Wrong && is_named && !text.contains("hidden"), "{text}");
     }
@@ -78,19 +107,29 @@ async fn a_container_token_file_may_end_with_a_newline() {
     });
     let (mock, token) = (mock.unwrap(), tempfile::NamedTempFile::new().unwrap());
     let url = format!("http://127.0.0.1:{}/container", mock.port());
-    let more = [("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url), ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.path().to_str().unwrap())];
+    let more = [
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.path().to_str().unwrap()),
+    ];
     for contents in ["identity\n", "\u{feff}identity\r\n"] {
         std::fs::write(&token, contents).unwrap();
         opened(PLACE, &without_keys(&mock, &more)).list_with_delimiter(None).await.unwrap();
     }
     std::fs::write(&token, "two\nlines").unwrap();
-    let (fault, text) = explained(opened(PLACE, &without_keys(&mock, &more)).list_with_delimiter(None).await);
+    let (fault, text) =
+        explained(opened(PLACE, &without_keys(&mock, &more)).list_with_delimiter(None).await);
     assert!(fault == Fault::Wrong && text.contains("must contain a single line"), "{text}");
 }
 
 #[tokio::test]
 async fn an_overloaded_metadata_service_is_a_temporary_failure() {
     let mock = StorageProxy::mock(|_| Answer::new(503, "")).unwrap();
-    let (fault, text) = explained(opened(PLACE, &without_keys(&mock, &[])).list_with_delimiter(None).await);
-    assert!(fault == Fault::Unreachable && text.contains("metadata service is unavailable") && text.contains("503"), "{text}");
+    let (fault, text) =
+        explained(opened(PLACE, &without_keys(&mock, &[])).list_with_delimiter(None).await);
+    assert!(
+        fault == Fault::Unreachable
+            && text.contains("metadata service is unavailable")
+            && text.contains("503"),
+        "{text}"
+    );
 }

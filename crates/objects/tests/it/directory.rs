@@ -30,7 +30,8 @@ async fn a_directory_that_is_away_is_neither_empty_nor_made_and_is_used_once_it_
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("unmounted");
     let store = opened(&path);
-    let expected = format!("there is no directory {}; make or mount it, or correct its name", path.display());
+    let expected =
+        format!("there is no directory {}; make or mount it, or correct its name", path.display());
     for error in [
         store.put(&"a/b".into(), "x".into()).await.unwrap_err(),
         store.get(&"a/b".into()).await.unwrap_err(),
@@ -48,11 +49,17 @@ async fn uploads_that_were_cut_off_are_removed_and_files_of_the_system_are_not_l
     let root = tempfile::tempdir().unwrap();
     for folder in [".uploads", "lost+found"] {
         fs::create_dir(root.path().join(folder)).unwrap();
-        File::create(root.path().join(folder).join("old")).unwrap().set_modified(UNIX_EPOCH).unwrap();
+        File::create(root.path().join(folder).join("old"))
+            .unwrap()
+            .set_modified(UNIX_EPOCH)
+            .unwrap();
     }
     File::create(root.path().join(".uploads/under-way")).unwrap();
     let store = opened(root.path());
     store.put(&"object".into(), "x".into()).await.unwrap();
     assert_eq!(names(&*store, "").await, ["object"]);
-    assert!(!root.path().join(".uploads/old").exists() && root.path().join(".uploads/under-way").exists());
+    assert!(
+        !root.path().join(".uploads/old").exists()
+            && root.path().join(".uploads/under-way").exists()
+    );
 }

@@ -44,13 +44,23 @@ async fn a_path_in_a_bucket_holds_objects_and_is_listed_in_pages() {
 #[tokio::test]
 async fn requests_that_are_lost_cut_or_refused_are_sent_again() {
     let (proxy, store) = proxied();
-    let mut faults =
-        [Treatment::LoseRequest, Treatment::Answer(Answer::slow_down()), Treatment::LoseAnswer, Treatment::CutAnswer].into_iter().cycle();
+    let mut faults = [
+        Treatment::LoseRequest,
+        Treatment::Answer(Answer::slow_down()),
+        Treatment::LoseAnswer,
+        Treatment::CutAnswer,
+    ]
+    .into_iter()
+    .cycle();
     let mut failed = std::collections::BTreeSet::new();
     // moto does not complete an upload twice, as S3 does.
-    proxy.script(move |request| match request.method != "POST" && failed.insert((request.method.clone(), request.target.clone())) {
-        true => faults.next().unwrap(),
-        false => Treatment::Pass,
+    proxy.script(move |request| {
+        match request.method != "POST"
+            && failed.insert((request.method.clone(), request.target.clone()))
+        {
+            true => faults.next().unwrap(),
+            false => Treatment::Pass,
+        }
     });
     holds(&*store).await;
 }
@@ -60,7 +70,9 @@ async fn a_download_that_breaks_goes_on_where_it_was() {
     let (proxy, store) = proxied();
     let content: Vec<u8> = (0..100_000).map(|at| (at % 251) as u8).collect();
     store.put(&"table".into(), content.clone().into()).await.unwrap();
-    proxy.script(|request| if request.header("range").is_empty() { Treatment::CutAnswer } else { Treatment::Pass });
+    proxy.script(|request| {
+        if request.header("range").is_empty() { Treatment::CutAnswer } else { Treatment::Pass }
+    });
     assert!(store.get(&"table".into()).await.unwrap().bytes().await.unwrap() == content);
     assert!(proxy.requests().last().unwrap().header("range").ends_with("-99999"));
 }
@@ -74,7 +86,11 @@ async fn signatures_and_rights_pass_the_check_of_a_server() {
     store.put(&"a/b".into(), "text".into()).await.unwrap();
     assert_eq!(store.get(&"a/b".into()).await.unwrap().bytes().await.unwrap(), "text");
     let (kind, text) = explained(store.delete(&"a/b".into()).await);
-    assert!(kind == Fault::Wrong && text.contains(&format!("may not delete in {place}; it needs s3:ListBucket")), "{text}");
+    assert!(
+        kind == Fault::Wrong
+            && text.contains(&format!("may not delete in {place}; it needs s3:ListBucket")),
+        "{text}"
+    );
 
     variables.insert("AWS_SECRET_ACCESS_KEY", "another".into());
     let (kind, text) = explained(opened(&place, &variables).get(&"a/b".into()).await);

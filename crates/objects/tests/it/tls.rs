@@ -23,18 +23,30 @@ fn serve(authority: &Authority) -> u16 {
     let issued = authority.issue(&["127.0.0.1"]).unwrap();
     let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
     let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
-    let config = ServerConfig::builder_with_provider(kvstore_tls::provider()).with_safe_default_protocol_versions().unwrap();
-    let config = Arc::new(config.with_no_client_auth().with_single_cert(vec![certificate], key).unwrap());
+    let config = ServerConfig::builder_with_provider(kvstore_tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap();
+    let config =
+        Arc::new(config.with_no_client_auth().with_single_cert(vec![certificate], key).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(answer(stream, &config))));
+    std::thread::spawn(move || {
+        listener.incoming().flatten().for_each(|stream| drop(answer(stream, &config)))
+    });
     port
 }
 
 fn answer(stream: TcpStream, config: &Arc<ServerConfig>) -> io::Result<()> {
-    let mut stream = BufReader::new(StreamOwned::new(ServerConnection::new(Arc::clone(config)).unwrap(), stream));
+    let mut stream = BufReader::new(StreamOwned::new(
+        ServerConnection::new(Arc::clone(config)).unwrap(),
+        stream,
+    ));
     while stream.skip_until(b'\n')? > 2 {}
-    write!(stream.get_mut(), "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{EMPTY_LISTING}", EMPTY_LISTING.len())?;
+    write!(
+        stream.get_mut(),
+        "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{EMPTY_LISTING}",
+        EMPTY_LISTING.len()
+    )?;
     stream.get_mut().flush()
 }
 
@@ -47,8 +59,13 @@ async fn an_authority_of_its_own_is_named_by_a_variable_and_loopback_needs_no_pr
     variables.insert("HTTPS_PROXY", format!("127.0.0.1:{}", proxy.port()).into());
 
     variables.insert("AWS_CA_BUNDLE", other.file().into());
-    let (fault, text) = explained(opened("s3://bucket", &variables).list_with_delimiter(None).await);
-    assert!(fault == Fault::Wrong && text.ends_with("give the authority's certificate as AWS_CA_BUNDLE"), "{text}");
+    let (fault, text) =
+        explained(opened("s3://bucket", &variables).list_with_delimiter(None).await);
+    assert!(
+        fault == Fault::Wrong
+            && text.ends_with("give the authority's certificate as AWS_CA_BUNDLE"),
+        "{text}"
+    );
 
     variables.insert("AWS_CA_BUNDLE", authority.file().into());
     opened("s3://bucket", &variables).list_with_delimiter(None).await.unwrap();

@@ -19,7 +19,9 @@ impl Access {
     /// It answered, be it with an error.
     pub(super) fn answered(&self) {
         // Mostly it is known: a store for each answer would cost more than a look.
-        if self.is_unreachable.load(Ordering::Acquire) && self.is_unreachable.swap(false, Ordering::AcqRel) {
+        if self.is_unreachable.load(Ordering::Acquire)
+            && self.is_unreachable.swap(false, Ordering::AcqRel)
+        {
             tracing::info!("the database can be reached");
         }
     }
@@ -38,7 +40,9 @@ impl Access {
         if takes_writes {
             tracing::info!("the database takes writes again");
         } else {
-            tracing::warn!("the database is read-only: reads are served, and writes get 503 until it takes them");
+            tracing::warn!(
+                "the database is read-only: reads are served, and writes get 503 until it takes them"
+            );
         }
     }
 

@@ -46,7 +46,9 @@ impl Address {
     fn of_url(text: &str) -> Self {
         // A password may hold a question mark.
         let host = text.find('@').unwrap_or_default();
-        let Some(mark) = text.split_at(host).1.find('?') else { return Self { rest: text.to_owned(), ..Self::default() } };
+        let Some(mark) = text.split_at(host).1.find('?') else {
+            return Self { rest: text.to_owned(), ..Self::default() };
+        };
         let (before, query) = text.split_at(host + mark);
         let mut address = Self { rest: before.to_owned(), ..Self::default() };
         let mut separator = '?';
@@ -112,13 +114,32 @@ mod tests {
                 Some("/a b"),
             ),
             ("host=h sslmode=disable dbname=d", "host=h dbname=d", Some("disable"), None),
-            ("postgres://h/d?ssl=true&target_session_attrs=primary&gssencmode=disable", "postgres://h/d", Some("require"), None),
-            ("postgres://h/d?keepalives_count=3&client_encoding=utf8&x", "postgres://h/d?keepalives_retries=3&x", None, None),
-            (r"sslrootcert = '/a \'b' password='x sslmode=no' user=u", "password='x sslmode=no' user=u", None, Some("/a 'b")),
+            (
+                "postgres://h/d?ssl=true&target_session_attrs=primary&gssencmode=disable",
+                "postgres://h/d",
+                Some("require"),
+                None,
+            ),
+            (
+                "postgres://h/d?keepalives_count=3&client_encoding=utf8&x",
+                "postgres://h/d?keepalives_retries=3&x",
+                None,
+                None,
+            ),
+            (
+                r"sslrootcert = '/a \'b' password='x sslmode=no' user=u",
+                "password='x sslmode=no' user=u",
+                None,
+                Some("/a 'b"),
+            ),
         ] {
             let address = Address::parse(text);
             assert_eq!(address.rest.trim(), rest, "of {text}");
-            assert_eq!((address.mode.as_deref(), address.roots.as_deref()), (mode, roots), "of {text}");
+            assert_eq!(
+                (address.mode.as_deref(), address.roots.as_deref()),
+                (mode, roots),
+                "of {text}"
+            );
         }
     }
 

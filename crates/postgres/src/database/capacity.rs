@@ -34,7 +34,10 @@ struct Missing {
 
 impl Capacity {
     pub(super) fn new(connections: usize) -> Self {
-        Self(Arc::new(Inner { turns: Arc::new(Semaphore::new(connections)), missing: Mutex::default() }))
+        Self(Arc::new(Inner {
+            turns: Arc::new(Semaphore::new(connections)),
+            missing: Mutex::default(),
+        }))
     }
 
     /// Waits for a turn; `None` where none came in time.
@@ -53,7 +56,10 @@ impl Capacity {
     /// After a while it may take more.
     fn refill(&self) {
         let mut missing = self.0.missing.lock();
-        if missing.since.is_some_and(|since| since.elapsed() > Duration::from_millis(DATABASE_FULL_PAUSE_MS)) {
+        if missing
+            .since
+            .is_some_and(|since| since.elapsed() > Duration::from_millis(DATABASE_FULL_PAUSE_MS))
+        {
             self.0.turns.add_permits(std::mem::take(&mut *missing).count);
         }
     }
@@ -67,13 +73,15 @@ mod tests {
     async fn a_refused_connection_is_not_asked_for_again_at_once() {
         let capacity = Capacity::new(2);
         let soon = || tokio::time::Instant::now() + Duration::from_millis(10);
-        let (open, refused) = (capacity.turn(soon()).await.unwrap(), capacity.turn(soon()).await.unwrap());
+        let (open, refused) =
+            (capacity.turn(soon()).await.unwrap(), capacity.turn(soon()).await.unwrap());
         capacity.shrink(refused);
         assert!(capacity.turn(soon()).await.is_none(), "one is open, and in use");
         drop(open);
         let _open = capacity.turn(soon()).await.unwrap();
         assert!(capacity.turn(soon()).await.is_none());
-        capacity.0.missing.lock().since = Instant::now().checked_sub(Duration::from_millis(DATABASE_FULL_PAUSE_MS + 1));
+        capacity.0.missing.lock().since =
+            Instant::now().checked_sub(Duration::from_millis(DATABASE_FULL_PAUSE_MS + 1));
         assert!(capacity.turn(soon()).await.is_some(), "the database may take it now");
     }
 }

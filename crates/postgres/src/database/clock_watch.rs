@@ -45,7 +45,8 @@ impl ClockWatch {
     /// How many microseconds further than this machine's monotonic clock the database's went, if that is too far.
     fn jump(&mut self, at: Instant, database: i64) -> Option<i64> {
         let (before_at, before) = self.before.replace((at, database))?;
-        let elapsed = i64::try_from(at.saturating_duration_since(before_at).as_micros()).unwrap_or(i64::MAX);
+        let elapsed =
+            i64::try_from(at.saturating_duration_since(before_at).as_micros()).unwrap_or(i64::MAX);
         let jump = database.saturating_sub(before).saturating_sub(elapsed);
         (jump.unsigned_abs() > CLOCK_JUMP_SECONDS_MAX * 1_000_000).then_some(jump)
     }
@@ -68,12 +69,17 @@ mod tests {
         assert_eq!(watch.jump(after(7_201), 9 * HOUR + 1_000_000), Some(2 * HOUR), "ahead");
         assert_eq!(watch.jump(after(7_202), 9 * HOUR + 2_000_000), None, "told before");
         assert_eq!(watch.jump(after(7_203), 3_000_000), Some(-9 * HOUR), "back");
-        assert_eq!(watch.jump(after(7_204), HOUR + 4_000_000), None, "an hour exactly is not too far");
+        assert_eq!(
+            watch.jump(after(7_204), HOUR + 4_000_000),
+            None,
+            "an hour exactly is not too far"
+        );
     }
     #[test]
     fn a_clock_that_store_time_waits_for_is_told_once() {
         let mut watch = ClockWatch::default();
-        let told = [0, 900_000, 30_000_000, 2_000_000, 500_000, 0, 500_000].map(|behind| watch.begins_to_wait(behind));
+        let told = [0, 900_000, 30_000_000, 2_000_000, 500_000, 0, 500_000]
+            .map(|behind| watch.begins_to_wait(behind));
         assert_eq!(told, [false, false, true, false, false, false, false]);
     }
 }

@@ -36,13 +36,23 @@ pub(super) enum Hold {
 impl Shared {
     /// Reads what a group rests on. Rows come before records and the clock: a record that is absent then was absent when the rows were
     /// read, and a drawn revision is greater than all of theirs.
-    pub(super) async fn snapshot(&self, batches: &[&WriteBatch], hold: Hold) -> Result<(Lease, Snapshot), Failure> {
-        let mut keys: Vec<_> = batches.iter().flat_map(|batch| batch.items()).map(|item| item.key.as_str()).collect();
+    pub(super) async fn snapshot(
+        &self,
+        batches: &[&WriteBatch],
+        hold: Hold,
+    ) -> Result<(Lease, Snapshot), Failure> {
+        let mut keys: Vec<_> =
+            batches.iter().flat_map(|batch| batch.items()).map(|item| item.key.as_str()).collect();
         keys.sort_unstable();
         keys.dedup();
-        let requests: Vec<_> = batches.iter().filter_map(|batch| batch.idempotency()).map(|(key, _)| key.as_str()).collect();
+        let requests: Vec<_> = batches
+            .iter()
+            .filter_map(|batch| batch.idempotency())
+            .map(|(key, _)| key.as_str())
+            .collect();
         let members = bigint(batches.len() as u64);
-        let (keyed, counted): ([&(dyn ToSql + Sync); 1], [&(dyn ToSql + Sync); 1]) = ([&keys], [&members]);
+        let (keyed, counted): ([&(dyn ToSql + Sync); 1], [&(dyn ToSql + Sync); 1]) =
+            ([&keys], [&members]);
         let mut lease = self.pool.get().await.map_err(Failure::Final)?;
         if hold == Hold::Rows {
             lease.begin();
@@ -54,11 +64,19 @@ impl Shared {
                     return Ok(());
                 }
                 // In the order of the keys, as every writer locks them.
-                let rows = try_join_all(keys.iter().map(|key| async { connection.execute(&statements.hold, &[key]).await }));
+                let rows = try_join_all(
+                    keys.iter()
+                        .map(|key| async { connection.execute(&statements.hold, &[key]).await }),
+                );
                 tokio::try_join!(biased; connection.start(Purpose::Write), rows).map(drop)
             };
-            let records =
-                async { if requests.is_empty() { Ok(Vec::new()) } else { connection.query(&statements.requests, &[&requests]).await } };
+            let records = async {
+                if requests.is_empty() {
+                    Ok(Vec::new())
+                } else {
+                    connection.query(&statements.requests, &[&requests]).await
+                }
+            };
             tokio::try_join!(
                 biased;
                 held,
@@ -104,22 +122,47 @@ impl Shared {
         let server = rows::number(drawn, 2)?;
         self.note_server(server);
         let revisions: Vec<i64> = rows::column(drawn, 4)?;
-        let mut revisions: Vec<_> = revisions.into_iter().map(|number| Revision(number.unsigned_abs())).collect();
+        let mut revisions: Vec<_> =
+            revisions.into_iter().map(|number| Revision(number.unsigned_abs())).collect();
         revisions.sort_unstable();
-        let rows = rows.iter().map(|row| Ok((rows::key(row)?, rows::stored(row)?))).collect::<Result<HashMap<_, _>, StoreError>>()?;
+        let rows = rows
+            .iter()
+            .map(|row| Ok((rows::key(row)?, rows::stored(row)?)))
+            .collect::<Result<HashMap<_, _>, StoreError>>()?;
         let record = |row: &Row| -> Result<(String, IdempotencyRecord), StoreError> {
             let record = IdempotencyRecord::decode(rows::column(row, 1)?);
-            Ok((rows::column(row, 0)?, record.map_err(|error| StoreError::Damaged(format!("an idempotency record: {error}")))?))
+            Ok((
+                rows::column(row, 0)?,
+                record.map_err(|error| {
+                    StoreError::Damaged(format!("an idempotency record: {error}"))
+                })?,
+            ))
         };
         let records = records.iter().map(record).collect::<Result<_, _>>()?;
         let latest_arrival = clock.saturating_add(micros(self.arrival_max));
-        Ok(Snapshot { now, rows, values: HashMap::new(), records, revisions, server, latest_arrival })
+        Ok(Snapshot {
+            now,
+            rows,
+            values: HashMap::new(),
+            records,
+            revisions,
+            server,
+            latest_arrival,
+        })
     }
 
     /// Writes a plan in one transaction. What reaches the database after the snapshot's `latest_arrival` writes nothing.
-    pub(super) async fn commit(&self, mut lease: Lease, plan: &Plan<'_>, snapshot: &Snapshot) -> Result<(), Failure> {
+    pub(super) async fn commit(
+        &self,
+        mut lease: Lease,
+        plan: &Plan<'_>,
+        snapshot: &Snapshot,
+    ) -> Result<(), Failure> {
         let (rows, records) = (plan.rows(), plan.records());
-        let chunks: Vec<_> = rows.chunks(DATABASE_STATEMENT_ROWS_MAX).map(|rows| RowArrays::of(rows, snapshot.latest_arrival)).collect();
+        let chunks: Vec<_> = rows
+            .chunks(DATABASE_STATEMENT_ROWS_MAX)
+            .map(|rows| RowArrays::of(rows, snapshot.latest_arrival))
+            .collect();
         let records = RecordArrays::of(&records);
         if let [chunk] = &chunks[..]
             && records.keys.is_empty()
@@ -136,16 +179,26 @@ impl Shared {
         lease.begin();
         let answer = within(async {
             let (connection, statements) = (&*lease, &*lease.statements);
-            let begin = async { if is_begun { Ok(()) } else { connection.start(Purpose::Write).await } };
-            let upserts =
-                join_all(chunks.iter().map(|chunk| async { connection.query_one(&statements.upsert, &chunk.parameters()).await }));
+            let begin =
+                async { if is_begun { Ok(()) } else { connection.start(Purpose::Write).await } };
+            let upserts = join_all(chunks.iter().map(|chunk| async {
+                connection.query_one(&statements.upsert, &chunk.parameters()).await
+            }));
             let requests = async {
-                if records.keys.is_empty() { Ok(0) } else { connection.execute(&statements.upsert_requests, &records.parameters()).await }
+                if records.keys.is_empty() {
+                    Ok(0)
+                } else {
+                    connection.execute(&statements.upsert_requests, &records.parameters()).await
+                }
             };
-            let clock = async { if asks { connection.query_opt(&statements.clock, &[]).await } else { Ok(None) } };
-            let (begun, upserts, requests, clock) = tokio::join!(biased; begin, upserts, requests, clock);
+            let clock = async {
+                if asks { connection.query_opt(&statements.clock, &[]).await } else { Ok(None) }
+            };
+            let (begun, upserts, requests, clock) =
+                tokio::join!(biased; begin, upserts, requests, clock);
             // What follows a BEGIN that failed by itself commits by itself.
-            let has_written = upserts.iter().any(Result::is_ok) || (!records.keys.is_empty() && requests.is_ok());
+            let has_written =
+                upserts.iter().any(Result::is_ok) || (!records.keys.is_empty() && requests.is_ok());
             if begun.is_err() && has_written {
                 return Ok(None);
             }
@@ -162,12 +215,14 @@ impl Shared {
             Err(fault) => return Err(undone(lease, fault).await),
         };
         let Some((written, clock)) = answer else {
-            return Err(Failure::Final(
-                Reason::DatabaseUnavailable.outcome_unknown("the database did not begin a transaction, and took what was in it"),
-            ));
+            return Err(Failure::Final(Reason::DatabaseUnavailable.outcome_unknown(
+                "the database did not begin a transaction, and took what was in it",
+            )));
         };
         let wanted = (rows.len() + records.keys.len()) as u64;
-        if written != wanted || self.is_too_late(plan, snapshot.server, clock.as_ref()).map_err(Failure::Final)? {
+        if written != wanted
+            || self.is_too_late(plan, snapshot.server, clock.as_ref()).map_err(Failure::Final)?
+        {
             leave(lease).await;
             return Err(conflict());
         }
@@ -186,7 +241,12 @@ impl Shared {
         let query = lease.query_one(&lease.statements.upsert_at_once, &parameters);
         match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), query).await {
             // The statement failed, so nothing of it lasts; unless a warning tells of a worker that may have committed all the same.
-            Ok(Err(error)) if error.code().is_some() && !is_broken(&error) && !is_undecided(&error) && lease.warnings() == warnings => {
+            Ok(Err(error))
+                if error.code().is_some()
+                    && !is_broken(&error)
+                    && !is_undecided(&error)
+                    && lease.warnings() == warnings =>
+            {
                 lease.examine(&error);
                 lease.end();
                 if error.code() == Some(&SqlState::DIVISION_BY_ZERO) {
@@ -201,10 +261,16 @@ impl Shared {
 
     /// Whether something that the plan takes for live has expired by now, or this is another server than the one that was read. The rows
     /// are held, so an entry can't be held as live later.
-    fn is_too_late(&self, plan: &Plan<'_>, server: u64, clock: Option<&Row>) -> Result<bool, StoreError> {
+    fn is_too_late(
+        &self,
+        plan: &Plan<'_>,
+        server: u64,
+        clock: Option<&Row>,
+    ) -> Result<bool, StoreError> {
         let Some(clock) = clock else { return Ok(false) };
         let now = self.time.read(clock, 0)?.at;
-        Ok(rows::number(clock, 2)? != server || plan.deadline.is_some_and(|deadline| now >= deadline))
+        Ok(rows::number(clock, 2)? != server
+            || plan.deadline.is_some_and(|deadline| now >= deadline))
     }
 }
 
@@ -220,19 +286,28 @@ async fn undone(lease: Lease, fault: Fault) -> Failure {
 pub(super) async fn finish(mut lease: Lease) -> Result<(), Failure> {
     let warnings = lease.warnings();
     lease.commit();
-    let answer = timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), lease.client.batch_execute("COMMIT")).await;
+    let answer =
+        timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), lease.client.batch_execute("COMMIT"))
+            .await;
     conclude(lease, warnings, answer)
 }
 
 /// What the answer to a commit means.
-fn conclude(mut lease: Lease, warnings: usize, answer: Result<Result<(), Error>, Elapsed>) -> Result<(), Failure> {
-    let unknown = |reason: String| Failure::Final(Reason::DatabaseUnavailable.outcome_unknown(reason));
+fn conclude(
+    mut lease: Lease,
+    warnings: usize,
+    answer: Result<Result<(), Error>, Elapsed>,
+) -> Result<(), Failure> {
+    let unknown =
+        |reason: String| Failure::Final(Reason::DatabaseUnavailable.outcome_unknown(reason));
     match answer {
         Ok(Ok(())) if lease.warnings() == warnings => {
             lease.end();
             Ok(())
         }
-        Ok(Ok(())) => Err(unknown("the database warned while it committed: a standby may not have the write".into())),
+        Ok(Ok(())) => Err(unknown(
+            "the database warned while it committed: a standby may not have the write".into(),
+        )),
         // Said by the database itself: it is undone.
         Ok(Err(error)) if is_conflict(&error) && !is_undecided(&error) => Err(conflict()),
         Ok(Err(error)) => {
@@ -280,8 +355,14 @@ impl<'a> RowArrays<'a> {
                 numbers(|row| row.header.created_at.as_micros()),
                 numbers(|row| row.header.updated_at.as_micros()),
             ],
-            expires: rows.iter().map(|row| row.header.expires_at.map(|at| at.as_micros())).collect(),
-            media_types: rows.iter().map(|row| Some(marked(row.value?.media_type.as_ref()?, row.header.revision))).collect(),
+            expires: rows
+                .iter()
+                .map(|row| row.header.expires_at.map(|at| at.as_micros()))
+                .collect(),
+            media_types: rows
+                .iter()
+                .map(|row| Some(marked(row.value?.media_type.as_ref()?, row.header.revision)))
+                .collect(),
             latest_arrival,
         }
     }

@@ -70,7 +70,8 @@ impl PostgresConfig {
     pub fn from_url(url: &str) -> Result<Self, OpenError> {
         let address = Address::parse(url);
         let parsed = Config::from_str(&address.rest).map_err(|error| {
-            let reason = std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
+            let reason = std::error::Error::source(&error)
+                .map_or_else(|| error.to_string(), ToString::to_string);
             OpenError::Database(format!("the URL of the database can't be read: {reason}"))
         })?;
         if parsed.get_hosts().is_empty() && parsed.get_hostaddrs().is_empty() {
@@ -100,14 +101,25 @@ impl PostgresConfig {
         let host = match self.target.config.get_hosts().first() {
             Some(Host::Tcp(name)) => name.clone(),
             Some(Host::Unix(folder)) => folder.display().to_string(),
-            None => self.target.config.get_hostaddrs().first().map(ToString::to_string).unwrap_or_default(),
+            None => self
+                .target
+                .config
+                .get_hostaddrs()
+                .first()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
         };
         let port = self.target.port(0);
         let user = self.target.config.get_user().unwrap_or_default();
         format!("{host}:{port}/{}", self.target.config.get_dbname().unwrap_or(user))
     }
 
-    fn new(mut database: Config, ports: Option<Vec<u16>>, mode: Option<&str>, roots: Option<&str>) -> Result<Self, OpenError> {
+    fn new(
+        mut database: Config,
+        ports: Option<Vec<u16>>,
+        mode: Option<&str>,
+        roots: Option<&str>,
+    ) -> Result<Self, OpenError> {
         if database.get_application_name().is_none() {
             database.application_name("kvstore");
         }
@@ -129,5 +141,8 @@ impl PostgresConfig {
 /// Ports with commas between; an empty one is the usual one.
 fn ports(text: &str) -> Result<Vec<u16>, String> {
     let port = |port: &str| if port.is_empty() { Ok(5432) } else { port.parse() };
-    text.split(',').map(port).collect::<Result<_, _>>().map_err(|_| format!("the URL of the database has a port that is none: {text:?}"))
+    text.split(',')
+        .map(port)
+        .collect::<Result<_, _>>()
+        .map_err(|_| format!("the URL of the database has a port that is none: {text:?}"))
 }

@@ -44,7 +44,10 @@ impl Connection {
 
     /// Runs a statement that may wait for rows, under the limits of a transaction where the session can't hold them. For what may be
     /// done twice.
-    pub(super) async fn limited<T>(&self, statement: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    pub(super) async fn limited<T>(
+        &self,
+        statement: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         if self.pooling == Pooling::Session {
             return statement.await;
         }
@@ -61,7 +64,9 @@ impl Connection {
 }
 
 /// Waits for an answer for a bounded time.
-pub(super) async fn within<T>(query: impl Future<Output = Result<T, Error>>) -> Result<Result<T, Error>, Elapsed> {
+pub(super) async fn within<T>(
+    query: impl Future<Output = Result<T, Error>>,
+) -> Result<Result<T, Error>, Elapsed> {
     timeout(Duration::from_millis(DATABASE_ANSWER_MS_MAX), query).await
 }
 
@@ -73,31 +78,55 @@ fn typed<'a>(parameters: &Parameters<'a>, types: &[Type]) -> Vec<(&'a (dyn ToSql
 
 /// Statements, on this connection. As with the client's own methods, a statement goes out when its future is first polled.
 impl Connection {
-    pub(super) async fn query(&self, query: &Query, parameters: &Parameters<'_>) -> Result<Vec<Row>, Error> {
+    pub(super) async fn query(
+        &self,
+        query: &Query,
+        parameters: &Parameters<'_>,
+    ) -> Result<Vec<Row>, Error> {
         match query {
             Query::Prepared(statement) => self.client.query(statement, parameters).await,
-            Query::Whole(sql, types) => self.client.query_typed(sql, &typed(parameters, types)).await,
+            Query::Whole(sql, types) => {
+                self.client.query_typed(sql, &typed(parameters, types)).await
+            }
         }
     }
 
-    pub(super) async fn query_one(&self, query: &Query, parameters: &Parameters<'_>) -> Result<Row, Error> {
+    pub(super) async fn query_one(
+        &self,
+        query: &Query,
+        parameters: &Parameters<'_>,
+    ) -> Result<Row, Error> {
         match query {
             Query::Prepared(statement) => self.client.query_one(statement, parameters).await,
-            Query::Whole(sql, types) => self.client.query_typed_one(sql, &typed(parameters, types)).await,
+            Query::Whole(sql, types) => {
+                self.client.query_typed_one(sql, &typed(parameters, types)).await
+            }
         }
     }
 
-    pub(super) async fn query_opt(&self, query: &Query, parameters: &Parameters<'_>) -> Result<Option<Row>, Error> {
+    pub(super) async fn query_opt(
+        &self,
+        query: &Query,
+        parameters: &Parameters<'_>,
+    ) -> Result<Option<Row>, Error> {
         match query {
             Query::Prepared(statement) => self.client.query_opt(statement, parameters).await,
-            Query::Whole(sql, types) => self.client.query_typed_opt(sql, &typed(parameters, types)).await,
+            Query::Whole(sql, types) => {
+                self.client.query_typed_opt(sql, &typed(parameters, types)).await
+            }
         }
     }
 
-    pub(super) async fn execute(&self, query: &Query, parameters: &Parameters<'_>) -> Result<u64, Error> {
+    pub(super) async fn execute(
+        &self,
+        query: &Query,
+        parameters: &Parameters<'_>,
+    ) -> Result<u64, Error> {
         match query {
             Query::Prepared(statement) => self.client.execute(statement, parameters).await,
-            Query::Whole(sql, types) => self.client.execute_typed(sql, &typed(parameters, types)).await,
+            Query::Whole(sql, types) => {
+                self.client.execute_typed(sql, &typed(parameters, types)).await
+            }
         }
     }
 }

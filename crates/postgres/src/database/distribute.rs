@@ -52,7 +52,8 @@ pub(super) async fn by_shard(client: &Client, keys: &[&str]) -> Result<Vec<Vec<S
 
 /// Connects, makes sure that the tables are those of this version, and shards the table of entries by its key.
 pub(crate) async fn distribute(config: PostgresConfig) -> Result<(usize, Distributed), OpenError> {
-    let Reached { client, driver, .. } = config.target.connect().await.map_err(|error| OpenError::Database(error.to_string()))?;
+    let Reached { client, driver, .. } =
+        config.target.connect().await.map_err(|error| OpenError::Database(error.to_string()))?;
     let driven = tokio::spawn(driver);
     let done = try_distribute(&client).await;
     driven.abort();
@@ -60,11 +61,19 @@ pub(crate) async fn distribute(config: PostgresConfig) -> Result<(usize, Distrib
 }
 
 async fn try_distribute(client: &Client) -> Result<(usize, Distributed), OpenError> {
-    let failed = |error: Error| OpenError::Database(format!("the table can't be distributed: {}", told(&error)));
+    let failed = |error: Error| {
+        OpenError::Database(format!("the table can't be distributed: {}", told(&error)))
+    };
     let refused = |error: SchemaError| OpenError::Database(error.to_string());
-    let has_extension: bool = client.query_typed_one(HAS_EXTENSION, &[]).await.and_then(|row| row.try_get(0)).map_err(failed)?;
+    let has_extension: bool = client
+        .query_typed_one(HAS_EXTENSION, &[])
+        .await
+        .and_then(|row| row.try_get(0))
+        .map_err(failed)?;
     if !has_extension {
-        return Err(OpenError::Database("the table can't be distributed: the database lacks the extension citus".into()));
+        return Err(OpenError::Database(
+            "the table can't be distributed: the database lacks the extension citus".into(),
+        ));
     }
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
     let ran = schema::ensure(client, Migrate::Run, wait).await.map_err(refused)?;

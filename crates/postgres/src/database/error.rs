@@ -11,16 +11,24 @@ use super::tls::refusal;
 /// The tables are not what this version works on.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) enum SchemaError {
-    #[error("the database has schema {found}; this version of kvstore knows up to {known}: use a newer kvstore")]
+    #[error(
+        "the database has schema {found}; this version of kvstore knows up to {known}: use a newer kvstore"
+    )]
     Newer { found: i32, known: i32 },
-    #[error("the database has schema {found}, and this version of kvstore needs {known}: run kvstore migrate")]
+    #[error(
+        "the database has schema {found}, and this version of kvstore needs {known}: run kvstore migrate"
+    )]
     Older { found: i32, known: i32 },
-    #[error("the schema of the database can't be changed: {0}; let a role that may create tables run kvstore migrate")]
+    #[error(
+        "the schema of the database can't be changed: {0}; let a role that may create tables run kvstore migrate"
+    )]
     Refused(String),
     #[error("the schema of the database can't be changed: {0}")]
     Failed(String),
     /// Others use the tables: worth another attempt.
-    #[error("the tables can't be changed while another session uses them for long, as pg_dump does: {0}")]
+    #[error(
+        "the tables can't be changed while another session uses them for long, as pg_dump does: {0}"
+    )]
     Held(String),
     /// The connection broke; worth another attempt.
     #[error("{0}")]
@@ -30,7 +38,9 @@ pub(super) enum SchemaError {
 /// Why the tables are not what they are to be.
 pub(super) fn schema_error(error: &Error) -> SchemaError {
     match error.code() {
-        Some(code) if *code == SqlState::INSUFFICIENT_PRIVILEGE => SchemaError::Refused(told(error)),
+        Some(code) if *code == SqlState::INSUFFICIENT_PRIVILEGE => {
+            SchemaError::Refused(told(error))
+        }
         _ if is_conflict(error) => SchemaError::Held(told(error)),
         Some(code) if !code.code().starts_with("57") => SchemaError::Failed(told(error)),
         _ => SchemaError::Broken(told(error)),
@@ -66,7 +76,10 @@ impl ConnectError {
 pub(super) fn told(error: &Error) -> String {
     if let Some(db) = error.as_db_error() {
         if is_of_pooler(db.code()) {
-            return format!("{}: a pooler in transaction mode stands before it; say --database-pooling transaction", db.message());
+            return format!(
+                "{}: a pooler in transaction mode stands before it; say --database-pooling transaction",
+                db.message()
+            );
         }
         return format!("{} ({})", db.message(), db.code().code());
     }
@@ -88,7 +101,9 @@ pub(super) fn is_broken(error: &Error) -> bool {
     match error.code() {
         Some(code) => is_from_ending_server(code),
         // Neither the server nor the codec said it: the socket did.
-        None => error.is_closed() || error.source().is_some_and(|source| source.is::<std::io::Error>()),
+        None => {
+            error.is_closed() || error.source().is_some_and(|source| source.is::<std::io::Error>())
+        }
     }
 }
 
@@ -101,7 +116,9 @@ fn is_from_ending_server(code: &SqlState) -> bool {
 
 /// Whether all connections lead to a server that no longer takes writes, or is about to end.
 pub(super) fn empties_pool(error: &Error) -> bool {
-    error.code().is_some_and(|code| [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::ADMIN_SHUTDOWN].contains(code))
+    error.code().is_some_and(|code| {
+        [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::ADMIN_SHUTDOWN].contains(code)
+    })
 }
 
 /// Whether a transaction was refused since it may only read.
@@ -111,12 +128,16 @@ pub(super) fn is_read_only(error: &Error) -> bool {
 
 /// Whether evaluating anew may succeed: a serialization failure, a deadlock, a row that was held too long.
 pub(super) fn is_conflict(error: &Error) -> bool {
-    error.code().is_some_and(|code| code.code().starts_with("40") || *code == SqlState::LOCK_NOT_AVAILABLE)
+    error
+        .code()
+        .is_some_and(|code| code.code().starts_with("40") || *code == SqlState::LOCK_NOT_AVAILABLE)
 }
 
 /// The error of a statement that certainly changed nothing that lasts.
 pub(super) fn not_applied(error: &Error) -> StoreError {
-    let Some(code) = error.code() else { return Reason::DatabaseUnavailable.caused_by(told(error)) };
+    let Some(code) = error.code() else {
+        return Reason::DatabaseUnavailable.caused_by(told(error));
+    };
     let unavailable = [
         SqlState::QUERY_CANCELED,
         SqlState::DISK_FULL,
@@ -139,10 +160,14 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
 pub(super) fn no_connection(error: PoolError<ConnectError>) -> StoreError {
     match error {
         PoolError::Timeout(TimeoutType::Wait) => Reason::DatabaseBusy.into(),
-        PoolError::Timeout(_) => Reason::DatabaseUnavailable.caused_by("the database does not answer"),
+        PoolError::Timeout(_) => {
+            Reason::DatabaseUnavailable.caused_by("the database does not answer")
+        }
         PoolError::Backend(error) => Reason::DatabaseUnavailable.caused_by(error),
         PoolError::Closed => Reason::ShuttingDown.into(),
-        PoolError::NoRuntimeSpecified | PoolError::PostCreateHook(_) => Reason::DatabaseUnavailable.caused_by(error),
+        PoolError::NoRuntimeSpecified | PoolError::PostCreateHook(_) => {
+            Reason::DatabaseUnavailable.caused_by(error)
+        }
     }
 }
 

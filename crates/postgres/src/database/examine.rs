@@ -67,7 +67,9 @@ pub(crate) async fn examine(config: &PostgresConfig) -> Result<DatabaseFacts, Op
         driven.abort();
         Ok::<_, ConnectError>(facts?)
     });
-    let answer = asked.await.map_err(|_| OpenError::Database(format!("it does not answer within {} s", limit.as_secs())))?;
+    let answer = asked.await.map_err(|_| {
+        OpenError::Database(format!("it does not answer within {} s", limit.as_secs()))
+    })?;
     answer.map_err(|error| OpenError::Database(error.to_string()))
 }
 
@@ -80,7 +82,10 @@ async fn ask(client: &Client) -> Result<DatabaseFacts, Error> {
     let schema = found(client).await.map_err(|error: SchemaError| error.to_string());
     // Without tables or rights it can't be told, which other facts say.
     let behind = client.query_typed_one(include_str!("sql/examine_revisions.sql"), &[]).await;
-    let behind = behind.ok().and_then(|row| row.try_get::<_, Option<i64>>(0).ok().flatten()).unwrap_or_default();
+    let behind = behind
+        .ok()
+        .and_then(|row| row.try_get::<_, Option<i64>>(0).ok().flatten())
+        .unwrap_or_default();
     Ok(DatabaseFacts {
         server_version: row.try_get("server_version")?,
         server_number: row.try_get("server_number")?,

@@ -37,7 +37,8 @@ impl Shared {
         let (fence, nodes) = lease.settle(answer).map_err(super::error::Fault::told)?;
         if lease.warnings() != warnings {
             // A standby did not confirm: after a failover the turn might not have been taken.
-            return Err(Reason::DatabaseUnavailable.caused_by("the database did not confirm a turn at the fence"));
+            return Err(Reason::DatabaseUnavailable
+                .caused_by("the database did not confirm a turn at the fence"));
         }
         lease.end();
         self.told(&fence, &nodes)
@@ -47,7 +48,11 @@ impl Shared {
         let server = number(rows::column(fence, 6)?);
         self.note_server(server);
         Ok(Fence {
-            store: identity([number(rows::column(fence, 0)?), number(rows::column(fence, 7)?), server]),
+            store: identity([
+                number(rows::column(fence, 0)?),
+                number(rows::column(fence, 7)?),
+                server,
+            ]),
             server,
             epoch: number(rows::column(fence, 1)?),
             open: rows::column(fence, 2)?,
@@ -62,17 +67,25 @@ impl Shared {
 /// the server its start, and a copy of its files all but that.
 fn identity(parts: [u64; 3]) -> u64 {
     // An odd factor loses nothing: the golden ratio spreads small differences over all bits.
-    parts.into_iter().fold(0, |all: u64, part| (all.rotate_left(32) ^ part).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    parts
+        .into_iter()
+        .fold(0, |all: u64, part| (all.rotate_left(32) ^ part).wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
-async fn change(connection: &Connection, node: NodeId, turn: &Turn) -> Result<(), tokio_postgres::Error> {
+async fn change(
+    connection: &Connection,
+    node: NodeId,
+    turn: &Turn,
+) -> Result<(), tokio_postgres::Error> {
     let statements = &*connection.statements;
     let node = signed(node);
     let nobody: (Option<i64>, Option<&str>) = (None, None);
     match turn {
         Turn::Look => {}
         Turn::Beat { agreed } => {
-            let (epoch, instance) = agreed.as_ref().map_or(nobody, |agreed| (Some(bigint(agreed.epoch)), Some(&*agreed.instance)));
+            let (epoch, instance) = agreed
+                .as_ref()
+                .map_or(nobody, |agreed| (Some(bigint(agreed.epoch)), Some(&*agreed.instance)));
             connection.execute(&statements.fence_beat, &[&node, &epoch, &instance]).await?;
         }
         Turn::Close => {
@@ -83,7 +96,9 @@ async fn change(connection: &Connection, node: NodeId, turn: &Turn) -> Result<()
             connection.execute(&statements.fence_open, &[&bigint(*epoch), instance]).await?;
         }
         Turn::Remove { node, beats } => {
-            connection.execute(&statements.fence_remove, &[&signed(*node), &bigint(*beats)]).await?;
+            connection
+                .execute(&statements.fence_remove, &[&signed(*node), &bigint(*beats)])
+                .await?;
         }
         Turn::Leave => {
             connection.execute(&statements.fence_leave, &[&node]).await?;
@@ -93,9 +108,15 @@ async fn change(connection: &Connection, node: NodeId, turn: &Turn) -> Result<()
 }
 
 fn node_of(row: &Row) -> Result<FenceNode, StoreError> {
-    let (epoch, instance): (Option<i64>, Option<String>) = (rows::column(row, 2)?, rows::column(row, 3)?);
-    let agreed = epoch.zip(instance).map(|(epoch, instance)| Agreement { epoch: number(epoch), instance });
-    Ok(FenceNode { node: NodeId(rows::column::<i64>(row, 0)?.cast_unsigned()), beats: number(rows::column(row, 1)?), agreed })
+    let (epoch, instance): (Option<i64>, Option<String>) =
+        (rows::column(row, 2)?, rows::column(row, 3)?);
+    let agreed =
+        epoch.zip(instance).map(|(epoch, instance)| Agreement { epoch: number(epoch), instance });
+    Ok(FenceNode {
+        node: NodeId(rows::column::<i64>(row, 0)?.cast_unsigned()),
+        beats: number(rows::column(row, 1)?),
+        agreed,
+    })
 }
 
 /// A node's number with all its bits.

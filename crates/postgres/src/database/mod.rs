@@ -86,4 +86,7 @@ pub use self::{
     examine::DatabaseFacts,
     pooling::{Pooling, PoolingError},
 };
-pub(crate) use self::{distribute::distribute, examine::examine, schema::migrate, store::PostgresStore, time::TimeSource};
+pub(crate) use self::{
+    distribute::distribute, examine::examine, schema::migrate, store::PostgresStore,
+    time::TimeSource,
+};

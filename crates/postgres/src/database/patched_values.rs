@@ -27,16 +27,22 @@ impl Shared {
             if let Some(header) = stored.get(key).and_then(Stored::entry)
                 && !entries.contains_key(key)
             {
-                let share = ValueShare::take(&self.budget, key, header.value_len).map_err(no_room)?;
-                entries.insert(key, (Entry { key: key.clone(), header, media_type: None, value: None }, share));
+                let share =
+                    ValueShare::take(&self.budget, key, header.value_len).map_err(no_room)?;
+                entries.insert(
+                    key,
+                    (Entry { key: key.clone(), header, media_type: None, value: None }, share),
+                );
             }
         }
         if entries.is_empty() {
             return Ok(HashMap::new());
         }
         let names: Vec<_> = entries.keys().map(|key| key.as_str()).collect();
-        let revisions: Vec<_> = entries.values().map(|(entry, _)| bigint(entry.header.revision.0)).collect();
-        let answer = within(lease.query(&lease.statements.page_values_at, &[&names, &revisions])).await;
+        let revisions: Vec<_> =
+            entries.values().map(|(entry, _)| bigint(entry.header.revision.0)).collect();
+        let answer =
+            within(lease.query(&lease.statements.page_values_at, &[&names, &revisions])).await;
         let rows = lease.settle(answer)?;
         let mut values = HashMap::with_capacity(rows.len());
         for row in &rows {
@@ -44,7 +50,10 @@ impl Shared {
             if rows::column::<Option<&[u8]>>(row, 1).map_err(Failure::Final)?.is_none() {
                 continue;
             }
-            let Some((mut entry, share)) = entries.remove(&rows::key(row).map_err(Failure::Final)?) else { continue };
+            let Some((mut entry, share)) = entries.remove(&rows::key(row).map_err(Failure::Final)?)
+            else {
+                continue;
+            };
             rows::add_value(&mut entry, row).map_err(Failure::Final)?;
             let bytes = share.hold(entry.value.unwrap_or_default());
             values.insert(entry.key, Value::from_stored(bytes, entry.media_type));
@@ -55,7 +64,10 @@ impl Shared {
         }
         for (key, patch) in batches.iter().flat_map(|batch| batch.patches()) {
             if let Some(value) = values.remove(key) {
-                values.insert(key.clone(), hold_for_patch(&self.budget, patch, value).map_err(no_room)?);
+                values.insert(
+                    key.clone(),
+                    hold_for_patch(&self.budget, patch, value).map_err(no_room)?,
+                );
             }
         }
         Ok(values)

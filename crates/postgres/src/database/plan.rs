@@ -11,7 +11,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use kvstore_types::{
-    Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Revision, Timestamp, Value, WriteBatch, evaluate, next_stamp,
+    Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Revision, Timestamp,
+    Value, WriteBatch, evaluate, next_stamp,
 };
 
 use super::{
@@ -113,15 +114,27 @@ impl<'a> Plan<'a> {
         plan
     }
 
-    fn add(&mut self, batch: &'a WriteBatch, revision: Revision, snapshot: &Snapshot) -> Option<Outcome> {
+    fn add(
+        &mut self,
+        batch: &'a WriteBatch,
+        revision: Revision,
+        snapshot: &Snapshot,
+    ) -> Option<Outcome> {
         let mut stamp = self.now.at;
         let mut current = Vec::with_capacity(batch.items().len());
         for item in batch.items() {
-            let state = self.states.entry(&item.key).or_insert_with(|| KeyState::of(snapshot.rows.get(&item.key).copied()));
+            let state = self
+                .states
+                .entry(&item.key)
+                .or_insert_with(|| KeyState::of(snapshot.rows.get(&item.key).copied()));
             stamp = next_stamp(state.stamp, stamp);
             current.push(state.current);
         }
-        for header in current.iter_mut().flatten().filter(|header| header.is_live(self.now.at) && !header.is_live(stamp)) {
+        for header in current
+            .iter_mut()
+            .flatten()
+            .filter(|header| header.is_live(self.now.at) && !header.is_live(stamp))
+        {
             // Where the clock was set back, one key's last stamp may be ahead of it. That ends no life of another.
             header.expires_at = None;
         }
@@ -133,11 +146,15 @@ impl<'a> Plan<'a> {
             changed.or_else(|| snapshot.values.get(key)).cloned().ok_or(Missing)
         };
         // A snapshot has all values that its group patches; without one the batch would have to be read anew.
-        let Evaluation { mut outcome, changes, record } = evaluate(batch, &current, value, record, revision, stamp).ok()?;
+        let Evaluation { mut outcome, changes, record } =
+            evaluate(batch, &current, value, record, revision, stamp).ok()?;
         if changes.is_empty() && record.is_none() {
             if let Outcome::ConditionFailed(failed) = &mut outcome {
                 for failed in failed.iter_mut().filter(|failed| failed.current.is_some()) {
-                    failed.current = batch.items().get(failed.index).and_then(|item| self.states.get(&item.key)?.current);
+                    failed.current = batch
+                        .items()
+                        .get(failed.index)
+                        .and_then(|item| self.states.get(&item.key)?.current);
                 }
             }
             return self.rests(batch, &outcome, stamp).then_some(outcome);
@@ -160,7 +177,8 @@ impl<'a> Plan<'a> {
 
     /// What a batch that changed nothing rests on. `false` where no moment has all of it.
     fn rests(&mut self, batch: &'a WriteBatch, outcome: &Outcome, stamp: Timestamp) -> bool {
-        if !matches!(outcome, Outcome::ConditionFailed(_) | Outcome::Unfit(_) | Outcome::Unchanged) {
+        if !matches!(outcome, Outcome::ConditionFailed(_) | Outcome::Unfit(_) | Outcome::Unchanged)
+        {
             // A repeat rests on its record alone.
             return true;
         }
@@ -169,7 +187,11 @@ impl<'a> Plan<'a> {
             return false;
         }
         for item in batch.items() {
-            let stored = self.states.get(&item.key).filter(|state| !state.is_changed).and_then(|state| state.stored);
+            let stored = self
+                .states
+                .get(&item.key)
+                .filter(|state| !state.is_changed)
+                .and_then(|state| state.stored);
             if stored.is_some_and(|stored| matches!(seen(&stored, self.now), Seen::JustExpired)) {
                 self.write_key(&item.key, Revision(0), stamp);
             }
@@ -216,7 +238,12 @@ impl<'a> Plan<'a> {
             expires_at: Some(self.now.at.max(state.stamp).plus_seconds(TOMBSTONE_SECONDS)),
             value_len: 0,
         };
-        FinalRow { key, value: state.value.as_ref().filter(|_| state.current.is_some()), header: state.current.unwrap_or(tombstone), prior }
+        FinalRow {
+            key,
+            value: state.value.as_ref().filter(|_| state.current.is_some()),
+            header: state.current.unwrap_or(tombstone),
+            prior,
+        }
     }
 
     /// The records to write, in the order of their keys.

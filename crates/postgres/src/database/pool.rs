@@ -26,10 +26,13 @@ use super::{
     config::{Migrate, PostgresConfig},
     connection::{Connection, within},
     distribute::is_distributed,
-    error::{ConnectError, Fault, empties_pool, is_broken, is_conflict, is_read_only, no_connection},
+    error::{
+        ConnectError, Fault, empties_pool, is_broken, is_conflict, is_read_only, no_connection,
+    },
     limits::{
-        DATABASE_CONNECTION_SECONDS_MAX, DATABASE_IDLE_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_POOL_WAIT_MS_MAX, DATABASE_READ_ONLY_LOOK_MS,
-        DATABASE_START_WAIT_MS_MAX, DATABASE_STATEMENT_MS_MAX, DATABASE_UNUSED_SECONDS_MAX,
+        DATABASE_CONNECTION_SECONDS_MAX, DATABASE_IDLE_MS_MAX, DATABASE_LOCK_MS_MAX,
+        DATABASE_POOL_WAIT_MS_MAX, DATABASE_READ_ONLY_LOOK_MS, DATABASE_START_WAIT_MS_MAX,
+        DATABASE_STATEMENT_MS_MAX, DATABASE_UNUSED_SECONDS_MAX,
     },
     pooling::Pooling,
     schema,
@@ -61,20 +64,36 @@ impl Manager {
         let Reached { client, driver, is_read_only } = self.target.connect().await?;
         let warnings = Arc::new(AtomicUsize::new(0));
         let task = tokio::spawn(drive(driver, Arc::clone(&warnings))).abort_handle();
-        let mut given_up = GiveUp { session: Some((client.cancel_token(), task.clone())), target: &self.target };
+        let mut given_up =
+            GiveUp { session: Some((client.cancel_token(), task.clone())), target: &self.target };
         let prepared = self.prepare(&client).await;
         given_up.session = None;
         let Prepared { server, is_distributed, statements } = prepared?;
         let generation = self.leave_servers_before(server).unwrap_or(generation);
         self.access.takes_writes(!is_read_only);
         let (pooling, made) = (self.pooling, Instant::now());
-        Ok(Connection { client, statements, pooling, is_distributed, is_read_only, warnings, task, made, generation })
+        Ok(Connection {
+            client,
+            statements,
+            pooling,
+            is_distributed,
+            is_read_only,
+            warnings,
+            task,
+            made,
+            generation,
+        })
     }
 
     /// Makes the tables where they are missing, and the session what it is to be.
     async fn prepare(&self, client: &Client) -> Result<Prepared, ConnectError> {
         if !self.is_migrated.load(Ordering::Acquire) {
-            let ran = schema::ensure(client, self.migrate, Duration::from_millis(DATABASE_START_WAIT_MS_MAX)).await?;
+            let ran = schema::ensure(
+                client,
+                self.migrate,
+                Duration::from_millis(DATABASE_START_WAIT_MS_MAX),
+            )
+            .await?;
             if ran > 0 {
                 tracing::info!(migrations = ran, "the tables were made or changed");
             }
@@ -83,7 +102,9 @@ impl Manager {
         let server = self.set_up(client).await?;
         let is_distributed = is_distributed(client).await?;
         if is_distributed && !self.is_distributed.swap(is_distributed, Ordering::AcqRel) {
-            tracing::info!("the table is distributed: reads of several keys see no common snapshot");
+            tracing::info!(
+                "the table is distributed: reads of several keys see no common snapshot"
+            );
         }
         Ok(Prepared { server, is_distributed, statements: self.statements(client).await? })
     }
@@ -113,11 +134,21 @@ impl Manager {
     /// The session's limits, and that a commit waits for the disk; in return the saved time, and the run of the server. Where the session
     /// is not ours its transactions hold the limits.
     async fn set_up(&self, client: &Client) -> Result<i64, Error> {
-        let limits = [DATABASE_STATEMENT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_IDLE_MS_MAX].map(|ms| format!("{ms}ms"));
+        let limits = [DATABASE_STATEMENT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_IDLE_MS_MAX]
+            .map(|ms| format!("{ms}ms"));
         let [statement, lock, idle] = limits.each_ref().map(|limit| (limit as _, Type::TEXT));
         let row = match self.pooling {
-            Pooling::Session => client.query_typed_one(include_str!("sql/begin_connection.sql"), &[statement, lock, idle]).await?,
-            Pooling::Transaction => client.query_typed_one(include_str!("sql/begin_pooled.sql"), &[]).await?,
+            Pooling::Session => {
+                client
+                    .query_typed_one(
+                        include_str!("sql/begin_connection.sql"),
+                        &[statement, lock, idle],
+                    )
+                    .await?
+            }
+            Pooling::Transaction => {
+                client.query_typed_one(include_str!("sql/begin_pooled.sql"), &[]).await?
+            }
         };
         self.time.reach(row.try_get("store_time")?);
         if row.try_get::<_, &str>("fsync")? == "off" {
@@ -178,9 +209,17 @@ impl managed::Manager for Manager {
         made
     }
 
-    async fn recycle(&self, connection: &mut Connection, _: &Metrics) -> RecycleResult<ConnectError> {
-        let is_old = connection.made.elapsed() > Duration::from_secs(DATABASE_CONNECTION_SECONDS_MAX);
-        if connection.client.is_closed() || is_old || connection.generation != self.generation.load(Ordering::Acquire) {
+    async fn recycle(
+        &self,
+        connection: &mut Connection,
+        _: &Metrics,
+    ) -> RecycleResult<ConnectError> {
+        let is_old =
+            connection.made.elapsed() > Duration::from_secs(DATABASE_CONNECTION_SECONDS_MAX);
+        if connection.client.is_closed()
+            || is_old
+            || connection.generation != self.generation.load(Ordering::Acquire)
+        {
             return Err(RecycleError::message("the connection is closed, or has had its time"));
         }
         Ok(())
@@ -229,19 +268,35 @@ impl Pool {
     pub(super) async fn try_get(&self) -> Result<Lease, managed::PoolError<ConnectError>> {
         let until = tokio::time::Instant::now() + Duration::from_millis(DATABASE_POOL_WAIT_MS_MAX);
         loop {
-            let turn = self.capacity.turn(until).await.ok_or(managed::PoolError::Timeout(managed::TimeoutType::Wait))?;
+            let turn = self
+                .capacity
+                .turn(until)
+                .await
+                .ok_or(managed::PoolError::Timeout(managed::TimeoutType::Wait))?;
             match self.connections.get().await {
                 Ok(object) => {
-                    return Ok(Lease { object: Some(object), must_close: false, is_committing: false, pool: self.clone(), _turn: turn });
+                    return Ok(Lease {
+                        object: Some(object),
+                        must_close: false,
+                        is_committing: false,
+                        pool: self.clone(),
+                        _turn: turn,
+                    });
                 }
-                Err(managed::PoolError::Backend(error)) if error.is_of_number() && self.connections.status().size > 0 => {
+                Err(managed::PoolError::Backend(error))
+                    if error.is_of_number() && self.connections.status().size > 0 =>
+                {
                     tracing::debug!(%error, "a request waits for a connection that is open");
                     self.capacity.shrink(turn);
                 }
                 Err(error) => {
                     match &error {
-                        managed::PoolError::Timeout(managed::TimeoutType::Create) => self.access().failed(&"connecting takes too long"),
-                        managed::PoolError::Backend(error) if error.is_of_number() => self.access().failed(error),
+                        managed::PoolError::Timeout(managed::TimeoutType::Create) => {
+                            self.access().failed(&"connecting takes too long")
+                        }
+                        managed::PoolError::Backend(error) if error.is_of_number() => {
+                            self.access().failed(error)
+                        }
                         _ => {}
                     }
                     return Err(error);
@@ -252,7 +307,9 @@ impl Pool {
 
     /// Closes connections that were not needed for a while. Another node may wait for them.
     pub(super) fn trim(&self) {
-        drop(self.connections.retain(|_, metrics| metrics.last_used() < Duration::from_secs(DATABASE_UNUSED_SECONDS_MAX)));
+        drop(self.connections.retain(|_, metrics| {
+            metrics.last_used() < Duration::from_secs(DATABASE_UNUSED_SECONDS_MAX)
+        }));
     }
 
     /// Whether a connection found the table sharded.
@@ -306,7 +363,10 @@ impl Lease {
     }
 
     /// Looks at an answer that `within` gave, before it is used.
-    pub(super) fn settle<T>(&mut self, answer: Result<Result<T, Error>, Elapsed>) -> Result<T, Fault> {
+    pub(super) fn settle<T>(
+        &mut self,
+        answer: Result<Result<T, Error>, Elapsed>,
+    ) -> Result<T, Fault> {
         match answer {
             Ok(Ok(answer)) => {
                 self.pool.access().answered();
@@ -319,7 +379,9 @@ impl Lease {
             Err(_) => {
                 // Nobody must wait behind it.
                 self.must_close = true;
-                Err(Fault::Store(Reason::DatabaseUnavailable.caused_by("the database did not answer in time")))
+                Err(Fault::Store(
+                    Reason::DatabaseUnavailable.caused_by("the database did not answer in time"),
+                ))
             }
         }
     }
@@ -332,7 +394,8 @@ impl Lease {
             self.pool.access().answered();
         }
         // That a primary is read-only was found out when the connection was made, and no host was better.
-        let is_expected = self.is_read_only && self.made.elapsed() < Duration::from_millis(DATABASE_READ_ONLY_LOOK_MS);
+        let is_expected = self.is_read_only
+            && self.made.elapsed() < Duration::from_millis(DATABASE_READ_ONLY_LOOK_MS);
         if empties_pool(error) && !(is_read_only(error) && is_expected) {
             self.must_close = true;
             self.pool.connections.manager().leave_all();
@@ -359,7 +422,11 @@ impl Drop for Lease {
         if self.is_committing {
             return connection.task.abort();
         }
-        end_now(connection.client.cancel_token(), connection.task, self.pool.connections.manager().target.clone());
+        end_now(
+            connection.client.cancel_token(),
+            connection.task,
+            self.pool.connections.manager().target.clone(),
+        );
     }
 }
 

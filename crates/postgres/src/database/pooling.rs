@@ -42,7 +42,10 @@ impl FromStr for Pooling {
     type Err = PoolingError;
 
     fn from_str(text: &str) -> Result<Self, PoolingError> {
-        [Self::Session, Self::Transaction].into_iter().find(|pooling| pooling.as_str() == text).ok_or(PoolingError)
+        [Self::Session, Self::Transaction]
+            .into_iter()
+            .find(|pooling| pooling.as_str() == text)
+            .ok_or(PoolingError)
     }
 }
 

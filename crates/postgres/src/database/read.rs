@@ -10,7 +10,9 @@ use std::{
 
 use futures_util::future::try_join_all;
 use kvstore_storage::{Allowance, EngineError, Held, Reason, RefusalClass, StoreError, ValueShare};
-use kvstore_types::{Entry, Header, Key, Projection, Revision, Timestamp, limits::INLINE_VALUE_BYTES_MAX};
+use kvstore_types::{
+    Entry, Header, Key, Projection, Revision, Timestamp, limits::INLINE_VALUE_BYTES_MAX,
+};
 use tokio_postgres::Row;
 
 use super::{
@@ -48,16 +50,26 @@ impl JustExpired {
 }
 
 impl Shared {
-    pub(super) async fn read(&self, key: &Key, projection: Projection) -> Result<Option<Entry>, StoreError> {
+    pub(super) async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+    ) -> Result<Option<Entry>, StoreError> {
         let name = key.as_str();
         let row = match projection {
-            Projection::Full => retried!(self, lease => lease.query_opt(&lease.statements.read, &[&name])),
-            Projection::Header => retried!(self, lease => lease.query_opt(&lease.statements.read_header, &[&name])),
+            Projection::Full => {
+                retried!(self, lease => lease.query_opt(&lease.statements.read, &[&name]))
+            }
+            Projection::Header => {
+                retried!(self, lease => lease.query_opt(&lease.statements.read_header, &[&name]))
+            }
         }?;
         let Some(row) = row else { return Ok(None) };
         let stored = rows::stored(&row)?;
         match seen(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
-            Seen::There if projection == Projection::Header && rows::needs_value(&row, &stored.header)? => {
+            Seen::There
+                if projection == Projection::Header && rows::needs_value(&row, &stored.header)? =>
+            {
                 let _share = ValueShare::take(&self.budget, key, stored.header.value_len)?;
                 let entry = Box::pin(self.read(key, Projection::Full)).await?;
                 Ok(entry.map(|entry| Entry { value: None, ..entry }))
@@ -73,7 +85,12 @@ impl Shared {
     }
 
     /// Reads a key once no writer holds it any more. What is due then is absent for good.
-    async fn read_once_free(&self, key: &Key, expired: &Stored, projection: Projection) -> Result<Option<Entry>, StoreError> {
+    async fn read_once_free(
+        &self,
+        key: &Key,
+        expired: &Stored,
+        projection: Projection,
+    ) -> Result<Option<Entry>, StoreError> {
         self.expire(expired.header.expires_at.unwrap_or_default()).await?;
         let row = retried!(self, lease => lease.limited(lease.query_opt(&lease.statements.read_shared, &[&key.as_str()])))?;
         let Some(row) = row else { return Ok(None) };
@@ -85,7 +102,10 @@ impl Shared {
     }
 
     /// Small values come with their headers; larger ones once there is room for them, each at the revision that its header told.
-    pub(super) async fn read_many(&self, keys: &[Key]) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    pub(super) async fn read_many(
+        &self,
+        keys: &[Key],
+    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
         let names: Vec<_> = keys.iter().map(Key::as_str).collect();
         let small = bigint(INLINE_VALUE_BYTES_MAX as u64);
         for _ in 0..DATABASE_ATTEMPTS_MAX {
@@ -121,7 +141,10 @@ impl Shared {
 
     /// Waits for the writers of keys that have just expired. In return the place of the first that was changed since, or that somebody may
     /// still change, where there is one: what was read with it must be read again.
-    pub(super) async fn confirm(&self, just_expired: &JustExpired) -> Result<Option<usize>, StoreError> {
+    pub(super) async fn confirm(
+        &self,
+        just_expired: &JustExpired,
+    ) -> Result<Option<usize>, StoreError> {
         if just_expired.keys.is_empty() {
             return Ok(None);
         }
@@ -142,7 +165,11 @@ impl Shared {
             }
             let changed = match self.find_changed(keys).await {
                 // A page can end before what is held.
-                Err(StoreError::Refused(refusal)) if refusal.class == RefusalClass::Overloaded && confirmed > 0 => Some(0),
+                Err(StoreError::Refused(refusal))
+                    if refusal.class == RefusalClass::Overloaded && confirmed > 0 =>
+                {
+                    Some(0)
+                }
                 changed => changed?,
             };
             if let Some(place) = changed {
@@ -169,7 +196,9 @@ impl Shared {
             revisions.insert(rows::column::<&str>(row, 0)?, rows::column::<i64>(row, 1)?);
         }
         // Reclaimed it keeps its revision, and then its row may go: that changes nothing.
-        let is_changed = |(key, revision): &(Key, Revision)| revisions.get(key.as_str()).is_some_and(|now| *now != bigint(revision.0));
+        let is_changed = |(key, revision): &(Key, Revision)| {
+            revisions.get(key.as_str()).is_some_and(|now| *now != bigint(revision.0))
+        };
         Ok(keys.iter().position(is_changed))
     }
 
@@ -181,7 +210,9 @@ impl Shared {
         let answer = within(async {
             let shards = by_shard(&lease.client, names).await?;
             let (lease, confirm) = (&lease, &lease.statements.confirm);
-            let rows = try_join_all(shards.iter().map(|names| async move { lease.query(confirm, &[names]).await }));
+            let rows = try_join_all(
+                shards.iter().map(|names| async move { lease.query(confirm, &[names]).await }),
+            );
             let ((), rows) = tokio::try_join!(biased; lease.start(Purpose::Write), rows)?;
             Ok(rows.into_iter().flatten().collect())
         });
@@ -193,7 +224,8 @@ impl Shared {
 
     /// The entries among rows, and those that have just expired.
     fn sort(&self, rows: Vec<Row>) -> Result<Sorted, StoreError> {
-        let (mut found, mut just_expired) = (HashMap::with_capacity(rows.len()), JustExpired::default());
+        let (mut found, mut just_expired) =
+            (HashMap::with_capacity(rows.len()), JustExpired::default());
         // One time for all of them, which is not before any of them was read.
         let mut now = self.time.at(0);
         for row in &rows {
@@ -214,7 +246,12 @@ impl Shared {
     }
 }
 
-fn entry(key: &Key, stored: &Stored, row: &Row, projection: Projection) -> Result<Entry, StoreError> {
+fn entry(
+    key: &Key,
+    stored: &Stored,
+    row: &Row,
+    projection: Projection,
+) -> Result<Entry, StoreError> {
     let value = match projection {
         Projection::Full => Some(rows::value(row, AFTER_HEADER + 1, &stored.header)?),
         Projection::Header => None,

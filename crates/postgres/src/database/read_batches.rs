@@ -27,13 +27,18 @@ pub(super) async fn read(shared: &Arc<Shared>, key: &Key) -> Result<Option<Entry
     let gone = |_| Reason::StoreFailed.caused_by("the task that read it ended");
     // Its own statement has a deadline, but those before it in the queue have theirs too.
     let answer = timeout(Duration::from_millis(READ_WAIT_MS_MAX), answer).await;
-    let answer = answer.map_err(|_| Reason::DatabaseUnavailable.caused_by("the database did not answer in time"))?;
+    let answer = answer.map_err(|_| {
+        Reason::DatabaseUnavailable.caused_by("the database did not answer in time")
+    })?;
     match answer.map_err(gone)?? {
-        BatchedRead::Read(entry) => Ok(entry.map(|entry| hold_entry(&shared.budget, entry)).transpose()?),
+        BatchedRead::Read(entry) => {
+            Ok(entry.map(|entry| hold_entry(&shared.budget, entry)).transpose()?)
+        }
         BatchedRead::ReadAlone { value_len } => {
             let share = ValueShare::take(&shared.budget, key, value_len)?;
             let entry = shared.read(key, Projection::Full).await?;
-            Ok(entry.map(|entry| Entry { value: entry.value.map(|value| share.hold(value)), ..entry }))
+            Ok(entry
+                .map(|entry| Entry { value: entry.value.map(|value| share.hold(value)), ..entry }))
         }
     }
 }
@@ -80,9 +85,13 @@ impl Shared {
         }
     }
 
-    async fn answers(&self, names: &[&str]) -> Result<Vec<Result<BatchedRead, StoreError>>, StoreError> {
+    async fn answers(
+        &self,
+        names: &[&str],
+    ) -> Result<Vec<Result<BatchedRead, StoreError>>, StoreError> {
         let limit = bigint(DATABASE_SMALL_VALUE_BYTES);
-        let rows = retried!(self, lease => lease.query(&lease.statements.read_small, &[&names, &limit]))?;
+        let rows =
+            retried!(self, lease => lease.query(&lease.statements.read_small, &[&names, &limit]))?;
         let mut found = foldhash::HashMap::default();
         for row in &rows {
             found.insert(rows::column::<&str>(row, 0)?, row);
@@ -94,9 +103,16 @@ impl Shared {
                 Seen::Absent => Ok(BatchedRead::Read(None)),
                 Seen::There if stored.header.value_len <= DATABASE_SMALL_VALUE_BYTES => {
                     let value = rows::value(row, AFTER_HEADER + 1, &stored.header)?;
-                    Ok(BatchedRead::Read(Some(rows::entry(row, rows::key(row)?, stored.header, Some(value))?)))
+                    Ok(BatchedRead::Read(Some(rows::entry(
+                        row,
+                        rows::key(row)?,
+                        stored.header,
+                        Some(value),
+                    )?)))
                 }
-                Seen::There | Seen::JustExpired => Ok(BatchedRead::ReadAlone { value_len: stored.header.value_len }),
+                Seen::There | Seen::JustExpired => {
+                    Ok(BatchedRead::ReadAlone { value_len: stored.header.value_len })
+                }
             }
         };
         Ok(names.iter().map(answer).collect())

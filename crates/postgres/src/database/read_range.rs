@@ -61,7 +61,8 @@ impl Shared {
         let is_one_table = scan.projection == Projection::Header || !self.pool.is_distributed();
         // A filter is applied here, and most of the values would come for nothing.
         let is_dense = scan.projection == Projection::Header || scan.filter.is_none();
-        let cut = if is_one_table && is_dense { self.cut_at_once(scan, &bounds).await? } else { None };
+        let cut =
+            if is_one_table && is_dense { self.cut_at_once(scan, &bounds).await? } else { None };
         let mut cut = match cut {
             Some(cut) => cut,
             None => self.cut_in_steps(scan, bounds).await?,
@@ -74,7 +75,11 @@ impl Shared {
     }
 
     /// `None` where one statement does not give the whole page.
-    async fn cut_at_once(&self, scan: &RangeQuery, bounds: &Bounds<'_>) -> Result<Option<Cut>, Fault> {
+    async fn cut_at_once(
+        &self,
+        scan: &RangeQuery,
+        bounds: &Bounds<'_>,
+    ) -> Result<Option<Cut>, Fault> {
         let mut cut = Cut::new(scan, &self.budget);
         let asked = cut.limit + 1;
         let values = match scan.projection {
@@ -100,7 +105,9 @@ impl Shared {
         lease.begin();
         let answer = within(async {
             // Where there is no common snapshot, a transaction has none either.
-            let begin = async { if is_distributed { Ok(()) } else { lease.start(Purpose::Snapshot).await } };
+            let begin = async {
+                if is_distributed { Ok(()) } else { lease.start(Purpose::Snapshot).await }
+            };
             let (begun, rows) = tokio::join!(biased; begin, rows_of(&lease, &bounds, scan.reverse, asked, Values::None));
             begun?;
             rows
@@ -117,7 +124,11 @@ impl Shared {
                 break;
             }
             // Behind the keys that a filter leaves out there may be one that it selects.
-            asked = if cut.filter.is_some() { (asked * ROWS_GROWTH).min(PAGE_ENTRIES_MAX) } else { PAGE_ENTRIES_MAX };
+            asked = if cut.filter.is_some() {
+                (asked * ROWS_GROWTH).min(PAGE_ENTRIES_MAX)
+            } else {
+                PAGE_ENTRIES_MAX
+            };
             bounds.pass(cut.last.as_ref(), scan.reverse);
             let answer = within(rows_of(&lease, &bounds, scan.reverse, asked, Values::None)).await;
             rows = lease.settle(answer)?;
@@ -150,7 +161,12 @@ async fn rows_of(
         Values::None => -1,
         Values::UpTo(bytes) => rows::bigint(bytes),
     };
-    lease.query(statement, &[&&*bounds.from, &&*bounds.below, &rows::bigint(limit as u64), &value_max]).await
+    lease
+        .query(
+            statement,
+            &[&&*bounds.from, &&*bounds.below, &rows::bigint(limit as u64), &value_max],
+        )
+        .await
 }
 
 /// Where keys lie: from one text on, and below another. Texts, since the database takes no other bytes.
@@ -167,8 +183,14 @@ fn behind(key: &Key) -> String {
 
 impl<'a> Bounds<'a> {
     fn of(scan: &'a RangeQuery) -> Self {
-        let below = [scan.range.end().map(behind), scan.range.text_after_prefix()].into_iter().flatten().min();
-        let mut bounds = Self { from: scan.range.lower_text().into(), below: below.map_or(Cow::Borrowed(AFTER_ALL.as_str()), Cow::Owned) };
+        let below = [scan.range.end().map(behind), scan.range.text_after_prefix()]
+            .into_iter()
+            .flatten()
+            .min();
+        let mut bounds = Self {
+            from: scan.range.lower_text().into(),
+            below: below.map_or(Cow::Borrowed(AFTER_ALL.as_str()), Cow::Owned),
+        };
         bounds.pass(scan.after.as_ref(), scan.reverse);
         bounds
     }
@@ -176,7 +198,9 @@ impl<'a> Bounds<'a> {
     /// Leaves what lies behind a key, where there is one.
     fn pass(&mut self, key: Option<&Key>, reverse: bool) {
         match key {
-            Some(key) if reverse && key.as_str() < &*self.below => self.below = key.as_str().to_owned().into(),
+            Some(key) if reverse && key.as_str() < &*self.below => {
+                self.below = key.as_str().to_owned().into()
+            }
             Some(key) if !reverse && key.as_str() >= &*self.from => self.from = behind(key).into(),
             _ => {}
         }
@@ -237,7 +261,8 @@ impl Cut {
 
     /// Whether each entry has its value, as far as the page shows values.
     fn has_values(&self) -> bool {
-        self.projection == Projection::Header || self.entries.iter().all(|entry| entry.value.is_some())
+        self.projection == Projection::Header
+            || self.entries.iter().all(|entry| entry.value.is_some())
     }
 
     /// The one time by which all rows are judged: not before any of the first rows that can expire was read.
@@ -260,15 +285,19 @@ impl Cut {
         let now = self.now(&rows, time)?;
         for row in rows {
             let (key, stored) = (rows::key(&row)?, rows::stored(&row)?);
-            let is_selected = self.filter.as_ref().is_none_or(|filter| filter.matches(key.as_str()));
+            let is_selected =
+                self.filter.as_ref().is_none_or(|filter| filter.matches(key.as_str()));
             let seen = if is_selected { seen(&stored, now) } else { Seen::Absent };
-            let weight = if self.projection == Projection::Full { stored.header.value_len } else { 0 };
+            let weight =
+                if self.projection == Projection::Full { stored.header.value_len } else { 0 };
             let is_full = self.entries.len() >= self.limit || self.examined >= self.records_max;
             let fits = !is_full
                 && match seen {
                     Seen::There => self.room.take_for_page(&key, weight)?,
                     // One is examined in any case, so that paging gets on.
-                    Seen::JustExpired => self.last.is_none() || self.room_of_expired.take(&key, 0).is_ok(),
+                    Seen::JustExpired => {
+                        self.last.is_none() || self.room_of_expired.take(&key, 0).is_ok()
+                    }
                     Seen::Absent => true,
                 };
             if !fits {
@@ -296,16 +325,25 @@ impl Cut {
     async fn finish(&mut self, mut lease: Lease) -> Result<(), Fault> {
         let is_full = self.projection == Projection::Full && !self.entries.is_empty();
         let names: Vec<_> = self.entries.iter().map(|entry| entry.key.as_str()).collect();
-        let revisions: Vec<_> = self.entries.iter().map(|entry| rows::bigint(entry.header.revision.0)).collect();
+        let revisions: Vec<_> =
+            self.entries.iter().map(|entry| rows::bigint(entry.header.revision.0)).collect();
         let answer = within(async {
             let values = async {
                 match (is_full, lease.is_distributed) {
                     (false, _) => Ok(Vec::new()),
                     (true, false) => lease.query(&lease.statements.page_values, &[&names]).await,
-                    (true, true) => lease.query(&lease.statements.page_values_at, &[&names, &revisions]).await,
+                    (true, true) => {
+                        lease.query(&lease.statements.page_values_at, &[&names, &revisions]).await
+                    }
                 }
             };
-            let end = async { if lease.is_distributed { Ok(()) } else { lease.client.batch_execute("COMMIT").await } };
+            let end = async {
+                if lease.is_distributed {
+                    Ok(())
+                } else {
+                    lease.client.batch_execute("COMMIT").await
+                }
+            };
             let (values, ended) = tokio::join!(biased; values, end);
             ended?;
             values
@@ -325,7 +363,11 @@ impl Cut {
             match values.get(entry.key.as_str()) {
                 Some(row) => rows::add_value(entry, row)?,
                 None if is_distributed => {}
-                None => return Err(StoreError::Damaged(format!("key {} has no value", entry.key)).into()),
+                None => {
+                    return Err(
+                        StoreError::Damaged(format!("key {} has no value", entry.key)).into()
+                    );
+                }
             }
         }
         Ok(())
@@ -363,7 +405,11 @@ impl Cut {
 
     /// Ends the page before one of the keys that had just expired. `false` where nothing was examined before it.
     fn end_before(&mut self, expired: usize, reverse: bool) -> bool {
-        let (Some(end), Some(before)) = (self.just_expired.key(expired), self.before_expired.get(expired)) else { return false };
+        let (Some(end), Some(before)) =
+            (self.just_expired.key(expired), self.before_expired.get(expired))
+        else {
+            return false;
+        };
         let is_before = |key: &Key| if reverse { key > end } else { key < end };
         // It may have ended earlier still.
         if self.next.as_ref().is_some_and(is_before) {

@@ -41,11 +41,18 @@ impl Shared {
     ) -> Result<RestoreOutcome, StoreError> {
         match self.try_restore(batch, until, cover).await {
             Ok(outcome) => Ok(outcome),
-            Err(Failure::Again(error) | Failure::Refused(error) | Failure::Final(error)) => Err(error),
+            Err(Failure::Again(error) | Failure::Refused(error) | Failure::Final(error)) => {
+                Err(error)
+            }
         }
     }
 
-    async fn try_restore(&self, batch: &RestoreBatch, until: BootInstant, cover: Option<&dyn Cover>) -> Result<RestoreOutcome, Failure> {
+    async fn try_restore(
+        &self,
+        batch: &RestoreBatch,
+        until: BootInstant,
+        cover: Option<&dyn Cover>,
+    ) -> Result<RestoreOutcome, Failure> {
         let mut lease = self.pool.get().await.map_err(Failure::Final)?;
         let names: Vec<_> = batch.items().iter().map(|item| item.key.as_str()).collect();
         let named: [&(dyn ToSql + Sync); 1] = [&names];
@@ -70,14 +77,25 @@ impl Shared {
         let now = self.time.read(&clock, 0).map_err(Failure::Final)?.at;
         let clock: i64 = rows::column(&clock, 0).map_err(Failure::Final)?;
         let stored = found.iter().map(|row| Ok((rows::key(row)?, rows::stored(row)?)));
-        let stored: std::collections::HashMap<Key, Stored> = stored.collect::<Result<_, StoreError>>().map_err(Failure::Final)?;
-        let current: Vec<_> = batch.items().iter().map(|item| stored.get(&item.key).and_then(Stored::entry)).collect();
+        let stored: std::collections::HashMap<Key, Stored> =
+            stored.collect::<Result<_, StoreError>>().map_err(Failure::Final)?;
+        let current: Vec<_> = batch
+            .items()
+            .iter()
+            .map(|item| stored.get(&item.key).and_then(Stored::entry))
+            .collect();
         let done = evaluate_restore(batch, &current, last, now, now);
-        let prior = |key: &Key| stored.get(key).map_or(Revision(0), |stored| stored.header.revision);
+        let prior =
+            |key: &Key| stored.get(key).map_or(Revision(0), |stored| stored.header.revision);
         let mut rows: Vec<_> = done
             .entries
             .iter()
-            .map(|item| FinalRow { key: &item.key, value: Some(&item.value), header: item.header, prior: prior(&item.key) })
+            .map(|item| FinalRow {
+                key: &item.key,
+                value: Some(&item.value),
+                header: item.header,
+                prior: prior(&item.key),
+            })
             .collect();
         rows.sort_unstable_by_key(|row| row.key);
         let latest_arrival = clock.saturating_add(micros(self.arrival_max));
@@ -89,14 +107,24 @@ impl Shared {
     }
 }
 
-async fn fill(lease: &mut Lease, rows: &[FinalRow<'_>], latest_arrival: i64, greatest: Revision) -> Result<(), Fault> {
+async fn fill(
+    lease: &mut Lease,
+    rows: &[FinalRow<'_>],
+    latest_arrival: i64,
+    greatest: Revision,
+) -> Result<(), Fault> {
     if rows.is_empty() {
         return Ok(());
     }
     let answer = within(async {
         let mut written = 0;
         for chunk in rows.chunks(DATABASE_STATEMENT_ROWS_MAX) {
-            let counted = lease.query_one(&lease.statements.upsert, &RowArrays::of(chunk, latest_arrival).parameters()).await?;
+            let counted = lease
+                .query_one(
+                    &lease.statements.upsert,
+                    &RowArrays::of(chunk, latest_arrival).parameters(),
+                )
+                .await?;
             written += counted.try_get::<_, i64>(0)?.unsigned_abs();
         }
         lease.query_opt(&lease.statements.reach_revision, &[&bigint(greatest.0)]).await?;

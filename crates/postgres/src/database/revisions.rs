@@ -32,8 +32,15 @@ impl Shared {
             lease.start(Purpose::Write).await?;
             let is_new = lease.execute(&lease.statements.meet_run, &[]).await? > 0;
             // A statement of its own: the entries may lie on other machines than the sequence.
-            let has_entries = is_new && lease.client.query_typed_one("SELECT EXISTS (SELECT 1 FROM kv)", &[]).await?.try_get(0)?;
-            let moved = lease.query_opt(&lease.statements.leave_out, &[&bigint(past.0), &is_new, &has_entries]).await?;
+            let has_entries = is_new
+                && lease
+                    .client
+                    .query_typed_one("SELECT EXISTS (SELECT 1 FROM kv)", &[])
+                    .await?
+                    .try_get(0)?;
+            let moved = lease
+                .query_opt(&lease.statements.leave_out, &[&bigint(past.0), &is_new, &has_entries])
+                .await?;
             let clock = lease.query_one(&lease.statements.clock, &[]).await?;
             lease.client.batch_execute("COMMIT").await?;
             Ok((moved, clock))
@@ -43,7 +50,10 @@ impl Shared {
         lease.end();
         if let Some(moved) = moved {
             let reached: i64 = rows::column(&moved, 0)?;
-            tracing::info!(reached, "revisions were left out, so that none is given twice: the database was restarted, restored or copied");
+            tracing::info!(
+                reached,
+                "revisions were left out, so that none is given twice: the database was restarted, restored or copied"
+            );
         }
         let source = Source::of(&clock)?;
         let mut sources = self.sources.lock();

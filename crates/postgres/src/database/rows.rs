@@ -36,18 +36,22 @@ impl Stored {
 /// A column, as what it must be.
 pub(super) fn column<'a, T: FromSql<'a>>(row: &'a Row, at: usize) -> Result<T, StoreError> {
     row.try_get(at).map_err(|error| match std::error::Error::source(&error) {
-        Some(source) if source.is::<WasNull>() => StoreError::Damaged(format!("column {at} of a row is null")),
+        Some(source) if source.is::<WasNull>() => {
+            StoreError::Damaged(format!("column {at} of a row is null"))
+        }
         _ => StoreError::Damaged(format!("column {at} of a row can't be read: {error}")),
     })
 }
 
 /// A number that is never negative.
 pub(super) fn number(row: &Row, at: usize) -> Result<u64, StoreError> {
-    u64::try_from(column::<i64>(row, at)?).map_err(|_| StoreError::Damaged(format!("column {at} of a row is negative")))
+    u64::try_from(column::<i64>(row, at)?)
+        .map_err(|_| StoreError::Damaged(format!("column {at} of a row is negative")))
 }
 
 pub(super) fn key(row: &Row) -> Result<Key, StoreError> {
-    Key::from_stored(column::<&str>(row, 0)?.as_bytes()).map_err(|error| StoreError::Damaged(format!("a stored key: {error}")))
+    Key::from_stored(column::<&str>(row, 0)?.as_bytes())
+        .map_err(|error| StoreError::Damaged(format!("a stored key: {error}")))
 }
 
 pub(super) fn stored(row: &Row) -> Result<Stored, StoreError> {
@@ -63,7 +67,12 @@ pub(super) fn stored(row: &Row) -> Result<Stored, StoreError> {
 }
 
 /// An entry, with what was read of its value.
-pub(super) fn entry(row: &Row, key: Key, header: Header, value: Option<Bytes>) -> Result<Entry, StoreError> {
+pub(super) fn entry(
+    row: &Row,
+    key: Key,
+    header: Header,
+    value: Option<Bytes>,
+) -> Result<Entry, StoreError> {
     let media_type = media_type(row, MEDIA_TYPE, &header, value.as_deref())?;
     Ok(Entry { key, header, media_type, value })
 }
@@ -76,7 +85,12 @@ pub(super) fn add_value(entry: &mut Entry, row: &Row) -> Result<(), StoreError> 
     Ok(())
 }
 
-fn media_type(row: &Row, at: usize, header: &Header, value: Option<&[u8]>) -> Result<Option<MediaType>, StoreError> {
+fn media_type(
+    row: &Row,
+    at: usize,
+    header: &Header,
+    value: Option<&[u8]>,
+) -> Result<Option<MediaType>, StoreError> {
     let Some(kept) = column::<Option<&str>>(row, at)? else { return Ok(None) };
     let media_type = json_mark::media_type_of(kept, header.revision, value);
     media_type.map_err(|error| StoreError::Damaged(format!("a stored media type: {error}")))
@@ -84,20 +98,29 @@ fn media_type(row: &Row, at: usize, header: &Header, value: Option<&[u8]>) -> Re
 
 /// Whether only the value tells what its media type is.
 pub(super) fn needs_value(row: &Row, header: &Header) -> Result<bool, StoreError> {
-    Ok(column::<Option<&str>>(row, MEDIA_TYPE)?.is_some_and(|kept| json_mark::is_doubtful(kept, header.revision)))
+    Ok(column::<Option<&str>>(row, MEDIA_TYPE)?
+        .is_some_and(|kept| json_mark::is_doubtful(kept, header.revision)))
 }
 
 /// The value of an entry, held to the length that its header tells.
 pub(super) fn value(row: &Row, at: usize, header: &Header) -> Result<Bytes, StoreError> {
     let value: &[u8] = column(row, at)?;
     if value.len() as u64 != header.value_len {
-        return Err(StoreError::Damaged(format!("a value has {} bytes, not {}", value.len(), header.value_len)));
+        return Err(StoreError::Damaged(format!(
+            "a value has {} bytes, not {}",
+            value.len(),
+            header.value_len
+        )));
     }
     Ok(Bytes::copy_from_slice(value))
 }
 
 /// The same where the statement may have left it out.
-pub(super) fn value_if_read(row: &Row, at: usize, header: &Header) -> Result<Option<Bytes>, StoreError> {
+pub(super) fn value_if_read(
+    row: &Row,
+    at: usize,
+    header: &Header,
+) -> Result<Option<Bytes>, StoreError> {
     column::<Option<&[u8]>>(row, at)?.map(|_| value(row, at, header)).transpose()
 }
 

@@ -14,7 +14,9 @@ use tokio_postgres::{Client, Error, error::SqlState};
 use super::{
     config::{Migrate, PostgresConfig},
     error::{SchemaError, schema_error, told},
-    limits::{DATABASE_MIGRATION_LOCK_MS_MAX, DATABASE_MIGRATION_PAUSE_MS, DATABASE_MIGRATION_WAIT_MS_MAX},
+    limits::{
+        DATABASE_MIGRATION_LOCK_MS_MAX, DATABASE_MIGRATION_PAUSE_MS, DATABASE_MIGRATION_WAIT_MS_MAX,
+    },
     table_lock::{KEEP_VACUUM_OUT, OUTWAIT_VACUUM, begin_alone},
     target::Reached,
 };
@@ -27,7 +29,10 @@ const MIGRATIONS: &[(&str, &str)] = &[
 ];
 
 fn runner() -> Result<Runner, SchemaError> {
-    let migrations = MIGRATIONS.iter().map(|(name, sql)| Migration::unapplied(name, sql)).collect::<Result<Vec<_>, _>>();
+    let migrations = MIGRATIONS
+        .iter()
+        .map(|(name, sql)| Migration::unapplied(name, sql))
+        .collect::<Result<Vec<_>, _>>();
     Ok(Runner::new(&migrations.map_err(|error| SchemaError::Failed(error.to_string()))?))
 }
 
@@ -41,7 +46,10 @@ fn newest(runner: &Runner) -> i32 {
 
 /// The schema that the database has; 0 for none.
 pub(super) async fn found(client: &Client) -> Result<i32, SchemaError> {
-    match client.query_typed_one("SELECT coalesce(max(version), 0) FROM refinery_schema_history", &[]).await {
+    match client
+        .query_typed_one("SELECT coalesce(max(version), 0) FROM refinery_schema_history", &[])
+        .await
+    {
         Ok(row) => row.try_get(0).map_err(|error| SchemaError::Failed(told(&error))),
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(0),
         Err(error) => Err(schema_error(&error)),
@@ -51,22 +59,30 @@ pub(super) async fn found(client: &Client) -> Result<i32, SchemaError> {
 /// Connects, and makes sure that the tables are those of this version. Says how many migrations ran.
 pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> {
     let database = |error: &dyn std::fmt::Display| OpenError::Database(error.to_string());
-    let Reached { client, driver, .. } = config.target.connect().await.map_err(|error| database(&error))?;
+    let Reached { client, driver, .. } =
+        config.target.connect().await.map_err(|error| database(&error))?;
     let driven = tokio::spawn(driver);
-    let ran = ensure(&client, Migrate::Run, Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX)).await;
+    let ran =
+        ensure(&client, Migrate::Run, Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX)).await;
     driven.abort();
     ran.map_err(|error| database(&error))
 }
 
 /// Makes sure that the tables are those of this version. Says how many migrations ran. Waits about so long for others that change or use
 /// the tables.
-pub(super) async fn ensure(client: &Client, migrate: Migrate, wait: Duration) -> Result<usize, SchemaError> {
+pub(super) async fn ensure(
+    client: &Client,
+    migrate: Migrate,
+    wait: Duration,
+) -> Result<usize, SchemaError> {
     let runner = runner()?;
     let known = newest(&runner);
     match found(client).await? {
         same if same == known => return Ok(0),
         newer if newer > known => return Err(SchemaError::Newer { found: newer, known }),
-        older if migrate == Migrate::Check => return Err(SchemaError::Older { found: older, known }),
+        older if migrate == Migrate::Check => {
+            return Err(SchemaError::Older { found: older, known });
+        }
         _ => {}
     }
     let deadline = Instant::now() + wait;
@@ -97,7 +113,8 @@ async fn run(client: &Client, runner: &Runner, deadline: Instant) -> Result<usiz
 async fn try_run(client: &Client, runner: &Runner) -> Result<usize, SchemaError> {
     let has_tables = has_tables(client).await.map_err(|error| schema_error(&error))?;
     let limit = format!("SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}");
-    let first = if has_tables { format!("{OUTWAIT_VACUUM}; {KEEP_VACUUM_OUT}; {limit}") } else { limit };
+    let first =
+        if has_tables { format!("{OUTWAIT_VACUUM}; {KEEP_VACUUM_OUT}; {limit}") } else { limit };
     client.batch_execute(&first).await.map_err(|error| schema_error(&error))?;
     let run = runner.run_async(&mut InTransaction(client)).await;
     let report = run.map_err(|error| match error.kind() {
@@ -120,7 +137,10 @@ struct InTransaction<'a>(&'a Client);
 impl AsyncTransaction for InTransaction<'_> {
     type Error = Error;
 
-    async fn execute<'a, T: Iterator<Item = &'a str> + Send + 'a>(&'a mut self, statements: T) -> Result<usize, Error> {
+    async fn execute<'a, T: Iterator<Item = &'a str> + Send + 'a>(
+        &'a mut self,
+        statements: T,
+    ) -> Result<usize, Error> {
         let mut count = 0;
         for statement in statements {
             self.0.batch_execute(statement).await?;
@@ -133,11 +153,17 @@ impl AsyncTransaction for InTransaction<'_> {
 impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
     async fn query(&mut self, history: &str) -> Result<Vec<Migration>, Error> {
         let rows = self.0.query_typed(history, &[]).await?;
-        let known: Vec<_> = MIGRATIONS.iter().filter_map(|(name, sql)| Migration::unapplied(name, sql).ok()).collect();
+        let known: Vec<_> = MIGRATIONS
+            .iter()
+            .filter_map(|(name, sql)| Migration::unapplied(name, sql).ok())
+            .collect();
         let mut applied = Vec::with_capacity(rows.len());
         for row in rows {
-            let (version, name, checksum): (i32, &str, &str) = (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
-            let same = known.iter().find(|known| known.version() == version && known.checksum().to_string() == checksum);
+            let (version, name, checksum): (i32, &str, &str) =
+                (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
+            let same = known.iter().find(|known| {
+                known.version() == version && known.checksum().to_string() == checksum
+            });
             // One of the same number without its statements is another one, and refinery refuses it.
             let other = || Migration::unapplied(&format!("V{version}__{name}"), "").ok();
             applied.extend(same.cloned().or_else(other));

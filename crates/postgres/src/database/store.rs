@@ -8,9 +8,13 @@ use std::{
 use async_trait::async_trait;
 use deadpool::managed::PoolError;
 use kvstore_storage::{
-    BackingStore, Capabilities, Checkpoint, Cover, Fence, Held, NodeId, OpenError, Reason, Status, Store, StoreError, StoreState, Turn,
+    BackingStore, Capabilities, Checkpoint, Cover, Fence, Held, NodeId, OpenError, Reason, Status,
+    Store, StoreError, StoreState, Turn,
 };
-use kvstore_types::{Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, WriteBatch};
+use kvstore_types::{
+    Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Revision, WriteBatch,
+};
 use parking_lot::Mutex;
 
 use super::{
@@ -39,9 +43,13 @@ pub(crate) struct PostgresStore {
 impl PostgresStore {
     /// Connects, and makes the tables where they are missing. A database that is away may come back: the store starts and says that it
     /// can't reach it.
-    pub(crate) async fn open(config: PostgresConfig, source: TimeSource) -> Result<Arc<dyn BackingStore>, OpenError> {
+    pub(crate) async fn open(
+        config: PostgresConfig,
+        source: TimeSource,
+    ) -> Result<Arc<dyn BackingStore>, OpenError> {
         let time = Arc::new(StoreTime::new(source));
-        let (reclaim_every, idempotency_bytes, write_max) = (config.reclaim_every, config.idempotency_bytes, config.write_max);
+        let (reclaim_every, idempotency_bytes, write_max) =
+            (config.reclaim_every, config.idempotency_bytes, config.write_max);
         let (arrival_max, budget) = (config.arrival_max, config.budget.clone());
         let pool = Pool::new(config, Arc::clone(&time)).map_err(OpenError::Database)?;
         let mut is_reached = false;
@@ -78,12 +86,17 @@ impl PostgresStore {
         Ok(Arc::new(Self { shared, queue, sweeper }))
     }
 
-    async fn restore_in_task(&self, batch: Arc<RestoreBatch>, cover: Option<Box<dyn Cover>>) -> Result<RestoreOutcome, StoreError> {
+    async fn restore_in_task(
+        &self,
+        batch: Arc<RestoreBatch>,
+        cover: Option<Box<dyn Cover>>,
+    ) -> Result<RestoreOutcome, StoreError> {
         if self.queue.is_stopping() {
             return Err(Reason::ShuttingDown.into());
         }
         // A task of its own: a caller that goes away must not break off a commit.
-        let (shared, until) = (Arc::clone(&self.shared), BootInstant::now().after(self.queue.write_max()));
+        let (shared, until) =
+            (Arc::clone(&self.shared), BootInstant::now().after(self.queue.write_max()));
         let restoring = tokio::spawn(async move {
             let restored = shared.restore(&batch, until, cover.as_deref()).await;
             if let Some(cover) = cover {
@@ -98,23 +111,32 @@ impl PostgresStore {
 /// A role that may not write would start, say that it is ready, and refuse every write. In most encodings many keys have no form.
 async fn refuse_unfit(lease: &Lease) -> Result<(), OpenError> {
     // Where the question fails the database is going away, and every request will find out.
-    let Ok(row) = lease.client.query_typed_one(include_str!("sql/examine.sql"), &[]).await else { return Ok(()) };
+    let Ok(row) = lease.client.query_typed_one(include_str!("sql/examine.sql"), &[]).await else {
+        return Ok(());
+    };
     let told = |error: tokio_postgres::Error| OpenError::Database(error.to_string());
-    let (role, missing): (String, Vec<String>) = (row.try_get("role").map_err(told)?, row.try_get("missing").map_err(told)?);
+    let (role, missing): (String, Vec<String>) =
+        (row.try_get("role").map_err(told)?, row.try_get("missing").map_err(told)?);
     let encoding: String = row.try_get("server_encoding").map_err(told)?;
     if !["UTF8", "SQL_ASCII"].contains(&&*encoding) {
-        return Err(OpenError::Database(format!("the database has the encoding {encoding}; make one with ENCODING 'UTF8'")));
+        return Err(OpenError::Database(format!(
+            "the database has the encoding {encoding}; make one with ENCODING 'UTF8'"
+        )));
     }
     if missing.is_empty() {
         return Ok(());
     }
-    Err(OpenError::Database(format!("the role {role} lacks rights on the tables: GRANT it {}", missing.join(", "))))
+    Err(OpenError::Database(format!(
+        "the role {role} lacks rights on the tables: GRANT it {}",
+        missing.join(", ")
+    )))
 }
 
 /// What does not heal by itself.
 fn fatal(error: &ConnectError) -> Option<OpenError> {
     match error {
-        ConnectError::Host(_) | ConnectError::Schema(SchemaError::Broken(_) | SchemaError::Held(_)) => None,
+        ConnectError::Host(_)
+        | ConnectError::Schema(SchemaError::Broken(_) | SchemaError::Held(_)) => None,
         ConnectError::Schema(error) => Some(OpenError::Database(error.to_string())),
         ConnectError::Database(error) => {
             use tokio_postgres::error::SqlState;
@@ -127,10 +149,13 @@ fn fatal(error: &ConnectError) -> Option<OpenError> {
             ];
             let is_refused = error.code().is_some_and(|code| refused.contains(code));
             // It answered, but not as PostgreSQL does: what came can't be parsed, or ends in the middle of a message.
-            let io = std::error::Error::source(error).and_then(|source| source.downcast_ref::<std::io::Error>());
-            let is_garbled = io.map_or(!error.is_closed(), |io| io.kind() == std::io::ErrorKind::Other);
+            let io = std::error::Error::source(error)
+                .and_then(|source| source.downcast_ref::<std::io::Error>());
+            let is_garbled =
+                io.map_or(!error.is_closed(), |io| io.kind() == std::io::ErrorKind::Other);
             let is_other_protocol = error.code().is_none() && is_garbled;
-            (is_refused || is_other_protocol || refusal(error).is_some()).then(|| OpenError::Database(told(error)))
+            (is_refused || is_other_protocol || refusal(error).is_some())
+                .then(|| OpenError::Database(told(error)))
         }
     }
 }
@@ -141,29 +166,50 @@ impl BackingStore for PostgresStore {
         self.shared.fence(node, turn).await
     }
 
-    async fn write_under(&self, batch: Arc<WriteBatch>, cover: Box<dyn Cover>) -> Result<Outcome, StoreError> {
+    async fn write_under(
+        &self,
+        batch: Arc<WriteBatch>,
+        cover: Box<dyn Cover>,
+    ) -> Result<Outcome, StoreError> {
         self.queue.submit(batch, Some(cover)).await
     }
 
-    async fn restore_under(&self, batch: Arc<RestoreBatch>, cover: Box<dyn Cover>) -> Result<RestoreOutcome, StoreError> {
+    async fn restore_under(
+        &self,
+        batch: Arc<RestoreBatch>,
+        cover: Box<dyn Cover>,
+    ) -> Result<RestoreOutcome, StoreError> {
         self.restore_in_task(batch, Some(cover)).await
     }
 }
 
 #[async_trait]
 impl Store for PostgresStore {
-    async fn read(&self, key: &Key, projection: Projection, _: Consistency) -> Result<Option<Entry>, StoreError> {
+    async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+        _: Consistency,
+    ) -> Result<Option<Entry>, StoreError> {
         match projection {
             Projection::Full => read_batches::read(&self.shared, key).await,
             Projection::Header => self.shared.read(key, projection).await,
         }
     }
 
-    async fn read_many(&self, keys: &[Key], _: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    async fn read_many(
+        &self,
+        keys: &[Key],
+        _: Consistency,
+    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
         self.shared.read_many(keys).await
     }
 
-    async fn read_range(&self, scan: &RangeQuery, _: Consistency) -> Result<Held<Page>, StoreError> {
+    async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        _: Consistency,
+    ) -> Result<Held<Page>, StoreError> {
         self.shared.read_range(scan).await
     }
 
@@ -172,7 +218,9 @@ impl Store for PostgresStore {
     }
 
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        Err(StoreError::NotSupported("the data is in PostgreSQL, whose own tools (pg_dump, pg_basebackup) make copies"))
+        Err(StoreError::NotSupported(
+            "the data is in PostgreSQL, whose own tools (pg_dump, pg_basebackup) make copies",
+        ))
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
@@ -184,11 +232,18 @@ impl Store for PostgresStore {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { store_wide_order: false, common_snapshot: !self.shared.pool.is_distributed() }
+        Capabilities {
+            store_wide_order: false,
+            common_snapshot: !self.shared.pool.is_distributed(),
+        }
     }
 
     fn status(&self) -> Status {
-        let state = if self.queue.is_stopping() { StoreState::Stopping } else { self.shared.pool.access().state() };
+        let state = if self.queue.is_stopping() {
+            StoreState::Stopping
+        } else {
+            self.shared.pool.access().state()
+        };
         let problem = (state == StoreState::ReadOnly).then(|| READ_ONLY.to_owned());
         Status {
             backend: "postgres",

@@ -9,7 +9,9 @@ use kvstore_storage::{StoreError, limits::RECLAIM_ITEMS_MAX, metrics};
 use kvstore_types::{Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 use tokio::task::JoinHandle;
 
-use super::{clock_watch::ClockWatch, limits::TOMBSTONE_SECONDS, pool::retried, rows, shared::Shared};
+use super::{
+    clock_watch::ClockWatch, limits::TOMBSTONE_SECONDS, pool::retried, rows, shared::Shared,
+};
 
 /// Adding up the records reads all of them: once in so many rounds, which is ten minutes.
 const ROUNDS_PER_SUM: u32 = 600;
@@ -110,7 +112,10 @@ impl Shared {
             rounds.over = rows::column::<Option<i64>>(&over, 0)?.unwrap_or(i64::MIN);
         }
         rounds.until_sum -= 1;
-        let ended = now.as_micros().saturating_sub(rows::bigint(IDEMPOTENCY_KEPT_SECONDS * 1_000_000)).max(rounds.over);
+        let ended = now
+            .as_micros()
+            .saturating_sub(rows::bigint(IDEMPOTENCY_KEPT_SECONDS * 1_000_000))
+            .max(rounds.over);
         let limit = rows::bigint(RECLAIM_ITEMS_MAX as u64);
         retried!(self, lease => lease.limited(lease.execute(&lease.statements.remove_requests, &[&ended, &limit]))).map(drop)
     }

@@ -14,8 +14,7 @@ const LOCK: i64 = 0x006b_7673_746f_7265;
 
 /// Lets a transaction wait for locks until PostgreSQL has interrupted an autovacuum that holds them, which it does after `deadlock_timeout`.
 /// A limit as short as that ends first, time after time.
-pub(super) const OUTWAIT_VACUUM: &str =
-    "SELECT set_config('lock_timeout', (2 * setting::bigint)::text, true) FROM pg_settings WHERE name = 'deadlock_timeout'";
+pub(super) const OUTWAIT_VACUUM: &str = "SELECT set_config('lock_timeout', (2 * setting::bigint)::text, true) FROM pg_settings WHERE name = 'deadlock_timeout'";
 
 /// Locks the table against autovacuum alone, until the transaction ends. Reads and writes go on while this lock waits, and a stronger one
 /// that follows has no autovacuum to wait for.
@@ -35,8 +34,15 @@ pub(super) async fn begin_alone(client: &Client, deadline: Instant) -> Result<()
 }
 
 async fn try_begin(client: &Client) -> Result<bool, Error> {
-    client.batch_execute(&format!("BEGIN; SET LOCAL idle_in_transaction_session_timeout = {DATABASE_IDLE_MS_MAX}")).await?;
-    let is_ours: bool = client.query_typed_one("SELECT pg_try_advisory_xact_lock($1)", &[(&LOCK, Type::INT8)]).await?.try_get(0)?;
+    client
+        .batch_execute(&format!(
+            "BEGIN; SET LOCAL idle_in_transaction_session_timeout = {DATABASE_IDLE_MS_MAX}"
+        ))
+        .await?;
+    let is_ours: bool = client
+        .query_typed_one("SELECT pg_try_advisory_xact_lock($1)", &[(&LOCK, Type::INT8)])
+        .await?
+        .try_get(0)?;
     if !is_ours {
         client.batch_execute("ROLLBACK").await?;
     }

@@ -70,7 +70,12 @@ impl Target {
     ///
     /// # Errors
     /// One sentence: it can't be used.
-    pub(super) fn new(config: Config, ports: Vec<u16>, mode: Option<&str>, roots: Option<&str>) -> Result<Self, String> {
+    pub(super) fn new(
+        config: Config,
+        ports: Vec<u16>,
+        mode: Option<&str>,
+        roots: Option<&str>,
+    ) -> Result<Self, String> {
         // An authority without a mode means more than `prefer`, which asks for no certificate.
         let default = if roots.is_some() { SslMode::VerifyFull } else { SslMode::default() };
         let mut mode: SslMode = mode.map(str::parse).transpose()?.unwrap_or(default);
@@ -80,14 +85,24 @@ impl Target {
         }
         let (hosts, addresses) = (config.get_hosts(), config.get_hostaddrs());
         if !hosts.is_empty() && !addresses.is_empty() && hosts.len() != addresses.len() {
-            return Err(format!("{} hosts are named, and {} addresses (hostaddr)", hosts.len(), addresses.len()));
+            return Err(format!(
+                "{} hosts are named, and {} addresses (hostaddr)",
+                hosts.len(),
+                addresses.len()
+            ));
         }
         let count = hosts.len().max(addresses.len());
         if ports.len() > 1 && ports.len() != count {
-            return Err(format!("{} ports are given for {count} hosts; give one, or one for each", ports.len()));
+            return Err(format!(
+                "{} ports are given for {count} hosts; give one, or one for each",
+                ports.len()
+            ));
         }
         // As with libpq, TLS is not spoken over a socket of this machine.
-        if addresses.is_empty() && !hosts.is_empty() && hosts.iter().all(|host| matches!(host, Host::Unix(_))) {
+        if addresses.is_empty()
+            && !hosts.is_empty()
+            && hosts.iter().all(|host| matches!(host, Host::Unix(_)))
+        {
             mode = SslMode::Disable;
         }
         Ok(Self { tls: connector(mode, roots)?, config, ports, mode, first: Arc::default() })
@@ -96,7 +111,8 @@ impl Target {
     /// How long connecting may take, with what follows it.
     pub(super) fn connect_max(&self) -> Duration {
         let others = self.hosts().saturating_sub(1);
-        Duration::from_millis(DATABASE_CONNECT_MS_MAX) + self.host_max() * u32::try_from(others).unwrap_or(u32::MAX)
+        Duration::from_millis(DATABASE_CONNECT_MS_MAX)
+            + self.host_max() * u32::try_from(others).unwrap_or(u32::MAX)
     }
 
     pub(super) fn port(&self, host: usize) -> u16 {
@@ -110,7 +126,10 @@ impl Target {
     fn host_max(&self) -> Duration {
         // As with libpq, 0 is no limit; here that is as long as connecting may take at all.
         let given = self.config.get_connect_timeout().filter(|given| !given.is_zero());
-        given.copied().unwrap_or(Duration::from_millis(DATABASE_HOST_MS_MAX)).min(Duration::from_millis(DATABASE_CONNECT_MS_MAX))
+        given
+            .copied()
+            .unwrap_or(Duration::from_millis(DATABASE_HOST_MS_MAX))
+            .min(Duration::from_millis(DATABASE_CONNECT_MS_MAX))
     }
 
     pub(super) async fn connect(&self) -> Result<Reached, ConnectError> {
@@ -123,7 +142,8 @@ impl Target {
                 Err(error) => failure = Some(error),
             }
         }
-        read_only.ok_or_else(|| failure.unwrap_or_else(|| ConnectError::Host("no host is named".into())))
+        read_only
+            .ok_or_else(|| failure.unwrap_or_else(|| ConnectError::Host("no host is named".into())))
     }
 
     /// The hosts, in the order in which they are tried.
@@ -131,8 +151,11 @@ impl Target {
         let (hosts, first) = (self.hosts().max(1), *self.first.lock());
         let is_random = self.config.get_load_balance_hosts() == LoadBalanceHosts::Random;
         let answered = first.answered.map(|(host, _)| host).filter(|_| !is_random);
-        let start = if is_random { getrandom::u32().unwrap_or_default() as usize } else { first.next };
-        let others = (0..hosts).map(|place| start.wrapping_add(place) % hosts).filter(|host| Some(*host) != answered);
+        let start =
+            if is_random { getrandom::u32().unwrap_or_default() as usize } else { first.next };
+        let others = (0..hosts)
+            .map(|place| start.wrapping_add(place) % hosts)
+            .filter(|host| Some(*host) != answered);
         answered.into_iter().chain(others).collect()
     }
 
@@ -141,7 +164,9 @@ impl Target {
         let mut failure = None;
         for address in self.addresses(host, answered.and_then(|(_, address)| address)).await? {
             let attempt = timeout(self.host_max(), self.connect_to(host, address)).await;
-            match attempt.unwrap_or_else(|_| Err(ConnectError::Host(format!("{} does not answer in time", self.name(host))))) {
+            match attempt.unwrap_or_else(|_| {
+                Err(ConnectError::Host(format!("{} does not answer in time", self.name(host))))
+            }) {
                 Ok(reached) => {
                     self.first.lock().answered = Some((host, address));
                     return Ok(reached);
@@ -154,30 +179,49 @@ impl Target {
         if first.answered.is_some_and(|(answered, _)| answered == host) {
             first.answered = None;
         }
-        Err(failure.unwrap_or_else(|| ConnectError::Host(format!("{} has no address", self.name(host)))))
+        Err(failure
+            .unwrap_or_else(|| ConnectError::Host(format!("{} has no address", self.name(host)))))
     }
 
     /// The addresses of a host, this one first; `None` for a socket of this machine.
-    async fn addresses(&self, host: usize, first: Option<IpAddr>) -> Result<Vec<Option<IpAddr>>, ConnectError> {
+    async fn addresses(
+        &self,
+        host: usize,
+        first: Option<IpAddr>,
+    ) -> Result<Vec<Option<IpAddr>>, ConnectError> {
         if let Some(address) = self.config.get_hostaddrs().get(host) {
             return Ok(vec![Some(*address)]);
         }
-        let Some(Host::Tcp(name)) = self.config.get_hosts().get(host) else { return Ok(vec![None]) };
-        let unknown = |reason: &dyn std::fmt::Display| ConnectError::Host(format!("the address of {name} can't be found: {reason}"));
-        let found = timeout(self.host_max(), lookup_host((name.as_str(), 0))).await.map_err(|_| unknown(&"no answer in time"))?;
-        let mut addresses: Vec<_> = found.map_err(|error: io::Error| unknown(&error))?.map(|found: SocketAddr| Some(found.ip())).collect();
+        let Some(Host::Tcp(name)) = self.config.get_hosts().get(host) else {
+            return Ok(vec![None]);
+        };
+        let unknown = |reason: &dyn std::fmt::Display| {
+            ConnectError::Host(format!("the address of {name} can't be found: {reason}"))
+        };
+        let found = timeout(self.host_max(), lookup_host((name.as_str(), 0)))
+            .await
+            .map_err(|_| unknown(&"no answer in time"))?;
+        let mut addresses: Vec<_> = found
+            .map_err(|error: io::Error| unknown(&error))?
+            .map(|found: SocketAddr| Some(found.ip()))
+            .collect();
         addresses.dedup();
         addresses.sort_by_key(|address| first.is_none() || *address != first);
         Ok(addresses)
     }
 
     /// Connects to one address, with TLS as the mode asks, and finds out what the server takes.
-    async fn connect_to(&self, host: usize, address: Option<IpAddr>) -> Result<Reached, ConnectError> {
+    async fn connect_to(
+        &self,
+        host: usize,
+        address: Option<IpAddr>,
+    ) -> Result<Reached, ConnectError> {
         let (first, otherwise) = self.mode.attempts();
         let connected = self.one(host, address, first).connect(self.tls.clone()).await;
         let (client, mut driver) = match (connected, otherwise) {
             (Err(error), Some(otherwise)) if is_refused_for_tls(&error) => {
-                let connected = self.one(host, address, otherwise).connect(self.tls.clone()).await?;
+                let connected =
+                    self.one(host, address, otherwise).connect(self.tls.clone()).await?;
                 if otherwise == Asked::Disable {
                     report_plain(&error);
                 }
@@ -194,10 +238,15 @@ impl Target {
                 return Err(ConnectError::Host(format!("{} closed the connection", self.name(host))));
             }
         };
-        let row = answer.iter().find_map(|message| if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None });
+        let row = answer.iter().find_map(|message| {
+            if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None }
+        });
         let is = |column, value| row.is_some_and(|row| row.get(column) == Some(value));
         if is(0, "t") {
-            return Err(ConnectError::Host(format!("{} is a standby, which takes no writes", self.name(host))));
+            return Err(ConnectError::Host(format!(
+                "{} is a standby, which takes no writes",
+                self.name(host)
+            )));
         }
         Ok(Reached { client, driver, is_read_only: is(1, "on") })
     }
@@ -226,7 +275,9 @@ impl Target {
         one.port(self.port(host));
         one.keepalives(all.get_keepalives()).keepalives_idle(all.get_keepalives_idle());
         one.connect_timeout(self.host_max()).channel_binding(all.get_channel_binding());
-        one.ssl_mode(mode).ssl_negotiation(all.get_ssl_negotiation()).target_session_attrs(TargetSessionAttrs::Any);
+        one.ssl_mode(mode)
+            .ssl_negotiation(all.get_ssl_negotiation())
+            .target_session_attrs(TargetSessionAttrs::Any);
         one
     }
 

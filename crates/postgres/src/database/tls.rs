@@ -41,7 +41,9 @@ impl FromStr for SslMode {
             "require" => Ok(Self::Require),
             "verify-ca" => Ok(Self::VerifyCa),
             "verify-full" => Ok(Self::VerifyFull),
-            other => Err(format!("sslmode is {other:?}; give disable, allow, prefer, require, verify-ca or verify-full")),
+            other => Err(format!(
+                "sslmode is {other:?}; give disable, allow, prefer, require, verify-ca or verify-full"
+            )),
         }
     }
 }
@@ -72,22 +74,31 @@ pub(super) fn connector(mode: SslMode, roots: Option<&str>) -> Result<Tls, Strin
     // As with libpq, an authority that is named is checked.
     let mode = if mode == SslMode::Require && roots.is_some() { SslMode::VerifyCa } else { mode };
     let verifier: Arc<dyn ServerCertVerifier> = match mode {
-        SslMode::Disable | SslMode::Allow | SslMode::Prefer | SslMode::Require => tls::any_certificate_verifier(),
+        SslMode::Disable | SslMode::Allow | SslMode::Prefer | SslMode::Require => {
+            tls::any_certificate_verifier()
+        }
         SslMode::VerifyCa => tls::any_name_verifier(trusted(roots, &provider)?),
         SslMode::VerifyFull => trusted(roots, &provider)?,
     };
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
-    Ok(MakeRustlsConnect::new(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))
+    Ok(MakeRustlsConnect::new(
+        builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth(),
+    ))
 }
 
-fn trusted(roots: Option<&str>, provider: &Arc<CryptoProvider>) -> Result<Arc<WebPkiServerVerifier>, String> {
+fn trusted(
+    roots: Option<&str>,
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<WebPkiServerVerifier>, String> {
     let roots: RootCertStore = match roots {
         None | Some(SYSTEM) => tls::roots_of_system(),
         Some(path) => tls::roots_of_file(Path::new(path)),
     }
     .map_err(|reason| format!("{reason} (sslrootcert)"))?;
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
+    let verifier =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
     verifier.map_err(|error| format!("the certificates of sslrootcert can't be used: {error}"))
 }
 

@@ -94,10 +94,15 @@ async fn round(shared: &Shared, mut group: Vec<Member>) -> Vec<Member> {
 /// that the outcome is unknown: by then the caller has looked, and gone on.
 fn in_time(shared: &Shared, group: Vec<Member>) -> Vec<Member> {
     let server = shared.server();
-    let (in_time, late): (Vec<_>, Vec<_>) = group.into_iter().partition(|member| !member.is_late() && member.holds(server));
+    let (in_time, late): (Vec<_>, Vec<_>) =
+        group.into_iter().partition(|member| !member.is_late() && member.holds(server));
     let (late, uncovered): (Vec<_>, Vec<_>) = late.into_iter().partition(Member::is_late);
     refuse(late, &too_late());
-    refuse(uncovered, &Reason::DatabaseUnavailable.caused_by("the database was restarted or failed over before the write was made"));
+    refuse(
+        uncovered,
+        &Reason::DatabaseUnavailable
+            .caused_by("the database was restarted or failed over before the write was made"),
+    );
     in_time
 }
 
@@ -125,12 +130,21 @@ fn refuse(group: Vec<Member>, error: &StoreError) {
 /// A batch that was too late several times holds its rows: where another node's round trips are shorter, it would be too late for ever.
 fn hold(group: &[Member], number: u32) -> Hold {
     match group {
-        [lone] if number >= DATABASE_ATTEMPTS_MAX && lone.batch.items().len() <= DATABASE_LIGHT_ITEMS_MAX => Hold::Rows,
+        [lone]
+            if number >= DATABASE_ATTEMPTS_MAX
+                && lone.batch.items().len() <= DATABASE_LIGHT_ITEMS_MAX =>
+        {
+            Hold::Rows
+        }
         _ => Hold::Nothing,
     }
 }
 
-async fn attempt(shared: &Shared, group: &[Member], hold: Hold) -> Result<Vec<Option<Outcome>>, Failure> {
+async fn attempt(
+    shared: &Shared,
+    group: &[Member],
+    hold: Hold,
+) -> Result<Vec<Option<Outcome>>, Failure> {
     let batches: Vec<&WriteBatch> = group.iter().map(|member| &*member.batch).collect();
     let (lease, snapshot) = shared.snapshot(&batches, hold).await?;
     if group.iter().any(|member| member.is_late() || !member.holds(snapshot.server)) {

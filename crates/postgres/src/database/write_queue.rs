@@ -15,7 +15,10 @@ use std::{
 use foldhash::{HashSet, HashSetExt};
 use kvstore_storage::{
     Cover, Reason, StoreError,
-    limits::{COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_BATCHES_MAX, QUEUE_WAIT_MS_MAX},
+    limits::{
+        COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_BATCHES_MAX,
+        QUEUE_WAIT_MS_MAX,
+    },
     metrics::CommitterMetrics,
 };
 use kvstore_types::{IdempotencyKey, Key, WriteBatch};
@@ -27,7 +30,10 @@ use tokio::{
 };
 
 use super::{
-    limits::{DATABASE_CLOSE_MS_MAX, DATABASE_GROUPS_MAX, DATABASE_LIGHT_GROUPS_MAX, DATABASE_LIGHT_ITEMS_MAX, DATABASE_QUEUE_LOOK_MAX},
+    limits::{
+        DATABASE_CLOSE_MS_MAX, DATABASE_GROUPS_MAX, DATABASE_LIGHT_GROUPS_MAX,
+        DATABASE_LIGHT_ITEMS_MAX, DATABASE_QUEUE_LOOK_MAX,
+    },
     shared::Shared,
     write_group::{self, Member, Written},
 };
@@ -83,11 +89,16 @@ impl Queue {
     }
 
     /// Queues a batch and waits for its outcome.
-    pub(super) async fn submit(&self, batch: Arc<WriteBatch>, cover: Option<Box<dyn Cover>>) -> Written {
+    pub(super) async fn submit(
+        &self,
+        batch: Arc<WriteBatch>,
+        cover: Option<Box<dyn Cover>>,
+    ) -> Written {
         if self.is_stopping() {
             return Err(Reason::ShuttingDown.into());
         }
-        let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| Reason::WriteQueueFull)?;
+        let place =
+            Arc::clone(&self.places).try_acquire_owned().map_err(|_| Reason::WriteQueueFull)?;
         let claim = Arc::new(Claim::default());
         let (reply, answer) = oneshot::channel();
         let weight = batch.weight();
@@ -134,13 +145,19 @@ async fn wait(mut answer: oneshot::Receiver<Written>, claim: &Claim) -> Written 
     }
     match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), answer).await {
         Ok(answered) => answered.unwrap_or_else(|_| Err(gone(claim))),
-        Err(_) => Err(Reason::DatabaseUnavailable.outcome_unknown("the database did not answer in time")),
+        Err(_) => {
+            Err(Reason::DatabaseUnavailable.outcome_unknown("the database did not answer in time"))
+        }
     }
 }
 
 /// What is left to say where nobody answers any more.
 fn gone(claim: &Claim) -> StoreError {
-    if claim.is_taken() { Reason::StoreFailed.outcome_unknown("the task that wrote it ended") } else { Reason::ShuttingDown.into() }
+    if claim.is_taken() {
+        Reason::StoreFailed.outcome_unknown("the task that wrote it ended")
+    } else {
+        Reason::ShuttingDown.into()
+    }
 }
 
 /// What batches may share: keys, and idempotency keys.
@@ -190,7 +207,11 @@ impl Worker {
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.start_groups();
-            if is_stopped && self.waiting.is_empty() && self.running.is_empty() && self.jobs.is_empty() {
+            if is_stopped
+                && self.waiting.is_empty()
+                && self.running.is_empty()
+                && self.jobs.is_empty()
+            {
                 return;
             }
             tokio::select! {
@@ -232,7 +253,8 @@ impl Worker {
                 self.busy.add(batch);
             }
             let shared = Arc::clone(&self.shared);
-            let id = self.running.spawn(async move { write_group::write(&shared, group).await }).id();
+            let id =
+                self.running.spawn(async move { write_group::write(&shared, group).await }).id();
             self.held.insert(id, batches);
         }
     }
@@ -268,7 +290,9 @@ impl Worker {
 /// with a large batch take long, so they do not count as one of the few.
 fn has_room<'a>(under_way: impl ExactSizeIterator<Item = &'a Vec<Arc<WriteBatch>>>) -> bool {
     let all = under_way.len();
-    let is_light = |batches: &&Vec<Arc<WriteBatch>>| batches.iter().all(|batch| batch.items().len() <= DATABASE_LIGHT_ITEMS_MAX);
+    let is_light = |batches: &&Vec<Arc<WriteBatch>>| {
+        batches.iter().all(|batch| batch.items().len() <= DATABASE_LIGHT_ITEMS_MAX)
+    };
     all < DATABASE_GROUPS_MAX && under_way.filter(is_light).count() < DATABASE_LIGHT_GROUPS_MAX
 }
 
@@ -280,7 +304,11 @@ mod tests {
 
     /// A group of one batch with so many items.
     fn group(items: usize) -> Vec<Arc<WriteBatch>> {
-        let item = |number| Item { key: Key::new(&format!("key-{number}")).unwrap(), mutation: Mutation::Delete, condition: None };
+        let item = |number| Item {
+            key: Key::new(&format!("key-{number}")).unwrap(),
+            mutation: Mutation::Delete,
+            condition: None,
+        };
         vec![Arc::new(WriteBatch::new((0..items).map(item).collect(), None).unwrap())]
     }
 
@@ -290,7 +318,10 @@ mod tests {
         let room = |groups: &[&Vec<Arc<WriteBatch>>]| has_room(groups.iter().copied());
         assert!(room(&[]) && room(&[&small]), "the first two of small batches");
         assert!(!room(&[&small, &small]), "a third of small batches");
-        assert!(room(&[&large, &large]) && room(&[&large, &large, &large]), "one more beside large ones");
+        assert!(
+            room(&[&large, &large]) && room(&[&large, &large, &large]),
+            "one more beside large ones"
+        );
         assert!(!room(&[&large, &large, &large, &large]), "a fifth of any kind");
     }
 }

@@ -102,7 +102,9 @@ impl BackgroundOps {
     /// Leaves a chore.
     pub(super) fn leave(&self, chore: Chore) {
         let bytes = chore.bytes();
-        if self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > CACHE_CHORE_BYTES_MAX || self.sender.try_send(chore).is_err() {
+        if self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > CACHE_CHORE_BYTES_MAX
+            || self.sender.try_send(chore).is_err()
+        {
             self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.metrics.fills_refused.increment(1);
         }
@@ -145,7 +147,9 @@ impl Doer {
         let (mut evicted, mut fills, mut _told) = (Vec::new(), Vec::new(), Vec::new());
         for chore in taken.drain(..) {
             match chore {
-                Chore::Fill { key, payload, token, kept } => fills.push((key, payload, token, kept)),
+                Chore::Fill { key, payload, token, kept } => {
+                    fills.push((key, payload, token, kept))
+                }
                 Chore::Evict(key) => evicted.push(key),
                 Chore::Tell(sender) => _told.push(sender),
                 Chore::Unmark => {}
@@ -162,7 +166,9 @@ impl Doer {
         let mut pipeline = Pipeline::new();
         pipeline.ignore_errors();
         if let Some(first) = self.unmarks.get(..unmarks).filter(|first| !first.is_empty()) {
-            pipeline.add_command(scripts::unmark(first.iter().map(|(key, mark)| (key.as_bytes(), &**mark))));
+            pipeline.add_command(scripts::unmark(
+                first.iter().map(|(key, mark)| (key.as_bytes(), &**mark)),
+            ));
         }
         if !evicted.is_empty() {
             let mut delete = redis::cmd("DEL");
@@ -194,7 +200,9 @@ impl Doer {
     fn conclude(&self, link: &Arc<Connection>, answer: RedisResult<Value>, kind: Kind) {
         match (answer, kind) {
             // A fill that finds no room is no reason to give up what is cached.
-            (Err(error), Kind::Fill) if is_out_of_memory(&error) => self.metrics.fills_refused.increment(1),
+            (Err(error), Kind::Fill) if is_out_of_memory(&error) => {
+                self.metrics.fills_refused.increment(1)
+            }
             (Err(error), _) => self.links.give_up(link, &error.to_string()),
             (Ok(_), Kind::Removal) => {}
             (Ok(Value::Int(number)), Kind::Fill) => match ScriptReply::from_number(number) {
@@ -213,8 +221,17 @@ enum Kind {
     Fill,
 }
 
-fn fill_command(link: &Connection, (key, payload, token, kept): &(Key, Vec<u8>, String, Duration)) -> redis::Cmd {
-    scripts::fill(&link.instance, key.as_bytes(), token, u64::try_from(kept.as_millis()).unwrap_or(u64::MAX), payload)
+fn fill_command(
+    link: &Connection,
+    (key, payload, token, kept): &(Key, Vec<u8>, String, Duration),
+) -> redis::Cmd {
+    scripts::fill(
+        &link.instance,
+        key.as_bytes(),
+        token,
+        u64::try_from(kept.as_millis()).unwrap_or(u64::MAX),
+        payload,
+    )
 }
 
 #[cfg(test)]
@@ -230,7 +247,12 @@ mod tests {
         let (chores, mut doer) = BackgroundOps::new(Arc::new(links), CacheMetrics::none());
         let key = Key::new("k").unwrap();
         for _ in 0..=CACHE_CHORES_MAX {
-            chores.leave(Chore::Fill { key: key.clone(), payload: Vec::new(), token: String::new(), kept: Duration::ZERO });
+            chores.leave(Chore::Fill {
+                key: key.clone(),
+                payload: Vec::new(),
+                token: String::new(),
+                kept: Duration::ZERO,
+            });
         }
         chores.unmark([key].into(), "mark".into());
         doer.do_all(&mut Vec::new()).await;

@@ -47,7 +47,9 @@ pub(super) enum ConnectionError {
     Replica,
     #[error("its answer to INFO lacks {0}; is it Redis?")]
     NoInfo(&'static str),
-    #[error("it is in cluster mode (cluster_enabled), where one call can't use keys of several slots; name a Redis that is not")]
+    #[error(
+        "it is in cluster mode (cluster_enabled), where one call can't use keys of several slots; name a Redis that is not"
+    )]
     Cluster,
     #[error("{}", super::REPLACED)]
     Replaced,
@@ -65,7 +67,11 @@ fn told(error: &redis::RedisError) -> String {
 
 impl Connection {
     /// Connects, and looks at what it has reached.
-    pub(super) async fn open(client: &Client, answer: Duration, fresh: &str) -> Result<Self, ConnectionError> {
+    pub(super) async fn open(
+        client: &Client,
+        answer: Duration,
+        fresh: &str,
+    ) -> Result<Self, ConnectionError> {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(answer))
             .set_response_timeout(Some(answer))
@@ -73,7 +79,8 @@ impl Connection {
         let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
         let (seconds, micros): (u64, u64) = redis::cmd("TIME").query_async(&mut connection).await?;
         let clock = (seconds * 1_000 + micros / 1_000, BootInstant::now());
-        let link = Self { connection, instance: "".into(), clock, answer, roomy: AtomicBool::new(true) };
+        let link =
+            Self { connection, instance: "".into(), clock, answer, roomy: AtomicBool::new(true) };
         link.attach(fresh).await
     }
 
@@ -100,11 +107,22 @@ impl Connection {
         commands.add_command(self.mark_command(std::iter::once(nothing), name, REHEARSAL));
         commands.add_command(scripts::unmark(std::iter::once((nothing, name))));
         commands.add_command(scripts::token(&self.instance, nothing, name, millis(REHEARSAL)));
-        commands.add_command(scripts::fill(&self.instance, nothing, name, millis(REHEARSAL), nothing));
+        commands.add_command(scripts::fill(
+            &self.instance,
+            nothing,
+            name,
+            millis(REHEARSAL),
+            nothing,
+        ));
         let [value, ..] = scripts::names(nothing);
         commands.cmd("GET").arg(&value).cmd("DEL").arg(&value);
         // Without memory it takes marks all the same, and that is enough.
-        let refused = self.send(&commands).await?.into_iter().filter_map(Result::err).find(|error| !is_out_of_memory(error));
+        let refused = self
+            .send(&commands)
+            .await?
+            .into_iter()
+            .filter_map(Result::err)
+            .find(|error| !is_out_of_memory(error));
         refused.map_or(Ok(()), Err)
     }
 
@@ -112,7 +130,9 @@ impl Connection {
     pub(super) async fn look(&self) -> Result<String, ConnectionError> {
         let info: String = redis::cmd("INFO").query_async(&mut self.connection.clone()).await?;
         let field = |name: &'static str| field(&info, name);
-        let number = |name: &'static str| field(name)?.parse::<u64>().map_err(|_| ConnectionError::NoInfo(name));
+        let number = |name: &'static str| {
+            field(name)?.parse::<u64>().map_err(|_| ConnectionError::NoInfo(name))
+        };
         if field("role")? != "master" {
             return Err(ConnectionError::Replica);
         }
@@ -123,15 +143,21 @@ impl Connection {
         if limit > 0 && policy != "noeviction" {
             return Err(ConnectionError::Evicts(policy.to_owned()));
         }
-        let full = number("used_memory")?.saturating_mul(100) > limit.saturating_mul(CACHE_MEMORY_PERCENT_MAX);
+        let full = number("used_memory")?.saturating_mul(100)
+            > limit.saturating_mul(CACHE_MEMORY_PERCENT_MAX);
         self.roomy.store(limit == 0 || !full, Ordering::Relaxed);
         Ok(field("run_id")?.to_owned())
     }
 
     /// Asks whether the data is still the one that the connection began with.
     pub(super) async fn check_instance(&self) -> Result<(), ConnectionError> {
-        let instance: Option<String> = redis::cmd("GET").arg(INSTANCE_KEY).query_async(&mut self.connection.clone()).await?;
-        if instance.as_deref() == Some(&*self.instance) { Ok(()) } else { Err(ConnectionError::Replaced) }
+        let instance: Option<String> =
+            redis::cmd("GET").arg(INSTANCE_KEY).query_async(&mut self.connection.clone()).await?;
+        if instance.as_deref() == Some(&*self.instance) {
+            Ok(())
+        } else {
+            Err(ConnectionError::Replaced)
+        }
     }
 
     /// Whether there is room for more values.
@@ -151,12 +177,22 @@ impl Connection {
     }
 
     /// Sets a write's mark on keys.
-    pub(super) async fn mark(&self, keys: &[Key], mark: &str, ttl: Duration) -> RedisResult<ScriptReply> {
+    pub(super) async fn mark(
+        &self,
+        keys: &[Key],
+        mark: &str,
+        ttl: Duration,
+    ) -> RedisResult<ScriptReply> {
         let call = self.mark_command(keys.iter().map(Key::as_bytes), mark, ttl);
         Ok(ScriptReply::from_number(call.query_async(&mut self.connection.clone()).await?))
     }
 
-    fn mark_command<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, mark: &str, ttl: Duration) -> redis::Cmd {
+    fn mark_command<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a [u8]>,
+        mark: &str,
+        ttl: Duration,
+    ) -> redis::Cmd {
         let too_late = self.clock.0 + millis(self.clock.1.elapsed()) + millis(self.answer);
         scripts::mark(&self.instance, keys, mark, millis(ttl), too_late)
     }
@@ -172,7 +208,10 @@ impl Connection {
     }
 
     /// Sends commands together; an error of one is not one of the others.
-    pub(super) async fn send(&self, pipeline: &redis::Pipeline) -> RedisResult<Vec<RedisResult<Value>>> {
+    pub(super) async fn send(
+        &self,
+        pipeline: &redis::Pipeline,
+    ) -> RedisResult<Vec<RedisResult<Value>>> {
         pipeline.query_async(&mut self.connection.clone()).await
     }
 }

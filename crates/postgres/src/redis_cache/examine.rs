@@ -33,14 +33,20 @@ pub struct RedisFacts {
 /// # Errors
 /// The URL can't be used, or Redis can't be reached, refuses, or is none.
 pub(crate) async fn examine(config: &CacheConfig) -> Result<RedisFacts, OpenError> {
-    let client = client(config).map_err(OpenError::Cache)?.ok_or_else(|| OpenError::Cache("there is no URL".into()))?;
-    let connection = AsyncConnectionConfig::new().set_connection_timeout(Some(ANSWER)).set_response_timeout(Some(ANSWER));
+    let client = client(config)
+        .map_err(OpenError::Cache)?
+        .ok_or_else(|| OpenError::Cache("there is no URL".into()))?;
+    let connection = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(ANSWER))
+        .set_response_timeout(Some(ANSWER));
     let asked = async {
-        let mut connection = client.get_multiplexed_async_connection_with_config(&connection).await?;
+        let mut connection =
+            client.get_multiplexed_async_connection_with_config(&connection).await?;
         let start = Instant::now();
         let info: String = redis::cmd("INFO").query_async(&mut connection).await?;
         let took = start.elapsed();
-        let number = |name| field(&info, name)?.parse::<u64>().map_err(|_| ConnectionError::NoInfo(name));
+        let number =
+            |name| field(&info, name)?.parse::<u64>().map_err(|_| ConnectionError::NoInfo(name));
         Ok(RedisFacts {
             version: field(&info, "redis_version")?.to_owned(),
             role: field(&info, "role")?.to_owned(),

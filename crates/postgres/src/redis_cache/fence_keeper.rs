@@ -11,13 +11,21 @@ use super::{
 };
 use crate::{
     boot_instant::BootInstant,
-    redis_cache::limits::{CACHE_LOOK_MS, CACHE_PATIENCE_MS_MAX, CACHE_PATIENCE_MS_MIN, CACHE_STUCK_MS},
+    redis_cache::limits::{
+        CACHE_LOOK_MS, CACHE_PATIENCE_MS_MAX, CACHE_PATIENCE_MS_MIN, CACHE_STUCK_MS,
+    },
 };
 
 /// Keeps the fence for a node, for ever.
 pub(super) async fn keep(guard: Arc<WriteGuard>) {
-    let mut keeper =
-        FenceKeeper { guard, standing: HashMap::new(), opened: None, closed_since: None, patience: Duration::ZERO, told: false };
+    let mut keeper = FenceKeeper {
+        guard,
+        standing: HashMap::new(),
+        opened: None,
+        closed_since: None,
+        patience: Duration::ZERO,
+        told: false,
+    };
     loop {
         let renewed = Arc::clone(&keeper.guard.links);
         let renewed = renewed.renewed.notified();
@@ -54,7 +62,8 @@ impl FenceKeeper {
         }
         let link = guard.links.current();
         let beats = due || (closed && link.is_some());
-        let turn = if beats { Turn::Beat { agreed: guard.fencing.agreement() } } else { Turn::Look };
+        let turn =
+            if beats { Turn::Beat { agreed: guard.fencing.agreement() } } else { Turn::Look };
         let Ok(fence) = guard.take(turn).await else { return };
         let Some(link) = link else { return };
         if fence.open {
@@ -102,11 +111,14 @@ impl FenceKeeper {
                 return;
             }
         }
-        let Ok(fence) = guard.take(Turn::Beat { agreed: Some(agreement.clone()) }).await else { return };
+        let Ok(fence) = guard.take(Turn::Beat { agreed: Some(agreement.clone()) }).await else {
+            return;
+        };
         if fence.open || fence.epoch != agreement.epoch {
             return;
         }
-        let waits_for: Vec<_> = fence.nodes.iter().filter(|node| node.agreed.as_ref() != Some(&agreement)).collect();
+        let waits_for: Vec<_> =
+            fence.nodes.iter().filter(|node| node.agreed.as_ref() != Some(&agreement)).collect();
         if waits_for.is_empty() {
             if let Ok(fence) = guard.take(Turn::Open(agreement)).await
                 && fence.open
@@ -155,14 +167,20 @@ impl FenceKeeper {
     /// Gives whether it is time to open. A Redis that fails again and again must not cost a wait for leases each time.
     fn saw_closed(&mut self) -> bool {
         if let Some(opened) = self.opened.take() {
-            let (least, most) = (Duration::from_millis(CACHE_PATIENCE_MS_MIN), Duration::from_millis(CACHE_PATIENCE_MS_MAX));
+            let (least, most) = (
+                Duration::from_millis(CACHE_PATIENCE_MS_MIN),
+                Duration::from_millis(CACHE_PATIENCE_MS_MAX),
+            );
             let soon = opened.elapsed() < most;
-            self.patience = if soon { (self.patience * 2).clamp(least, most) } else { Duration::ZERO };
+            self.patience =
+                if soon { (self.patience * 2).clamp(least, most) } else { Duration::ZERO };
         }
         let since = self.closed_since.get_or_insert_with(BootInstant::now).elapsed();
         if !self.told && since > self.patience + Duration::from_millis(CACHE_STUCK_MS) {
             self.told = true;
-            tracing::warn!("the cache stays closed: another node of this store has no REDIS_URL or another one, or crashed");
+            tracing::warn!(
+                "the cache stays closed: another node of this store has no REDIS_URL or another one, or crashed"
+            );
         }
         since >= self.patience
     }

@@ -83,7 +83,11 @@ impl Fencing {
     /// Enters a write that is going to be marked in this instance. `None` where marks there would not be looked at: by others,
     /// who look elsewhere, or after the opening that this node has agreed to. With it comes the moment whose leases must have ended,
     /// if there is one: others may go on with an instance that was used before the closing, where this mark removes nothing.
-    pub(super) fn enter_marked(&self, instance: &Arc<str>, fence: &Fence) -> Option<(WriteId, Option<BootInstant>)> {
+    pub(super) fn enter_marked(
+        &self,
+        instance: &Arc<str>,
+        fence: &Fence,
+    ) -> Option<(WriteId, Option<BootInstant>)> {
         let mut state = self.state.lock();
         if state.server != Some(fence.server) {
             return None;
@@ -91,7 +95,10 @@ impl Fencing {
         let looked_at = if fence.open {
             *fence.instance == **instance
         } else {
-            state.agreed.as_ref().is_none_or(|agreed| agreed.epoch < fence.epoch || *agreed.instance == **instance)
+            state
+                .agreed
+                .as_ref()
+                .is_none_or(|agreed| agreed.epoch < fence.epoch || *agreed.instance == **instance)
         };
         let elsewhere_before = !fence.open && *fence.instance != **instance;
         let since = state.seen_closed.filter(|_| elsewhere_before).map(|(_, since)| since);
@@ -107,20 +114,35 @@ impl Fencing {
     }
 
     /// Makes a write bare where the fence is seen closed, by whomever, and this node has not agreed to its opening.
-    pub(super) fn adopt(&self, write: Option<WriteId>, fence: &Fence, now: BootInstant) -> Option<(WriteId, BootInstant)> {
+    pub(super) fn adopt(
+        &self,
+        write: Option<WriteId>,
+        fence: &Fence,
+        now: BootInstant,
+    ) -> Option<(WriteId, BootInstant)> {
         let mut state = self.state.lock();
-        if fence.open || state.server != Some(fence.server) || state.agreed.as_ref().is_some_and(|agreed| agreed.epoch >= fence.epoch) {
+        if fence.open
+            || state.server != Some(fence.server)
+            || state.agreed.as_ref().is_some_and(|agreed| agreed.epoch >= fence.epoch)
+        {
             return None;
         }
         // The first epoch was never open: no lease is out.
-        let seen = state.seen_closed.filter(|(epoch, _)| *epoch == fence.epoch).map(|(_, since)| since);
-        let at = if fence.epoch == FIRST_EPOCH { BootInstant::default() } else { seen.unwrap_or(now) };
+        let seen =
+            state.seen_closed.filter(|(epoch, _)| *epoch == fence.epoch).map(|(_, since)| since);
+        let at =
+            if fence.epoch == FIRST_EPOCH { BootInstant::default() } else { seen.unwrap_or(now) };
         let (_, since) = *state.closed.get_or_insert((fence.epoch, at));
         Some((state.bare(write), since))
     }
 
     /// This node has closed the fence, for this write.
-    pub(super) fn closed(&self, write: Option<WriteId>, epoch: u64, at: BootInstant) -> (WriteId, BootInstant) {
+    pub(super) fn closed(
+        &self,
+        write: Option<WriteId>,
+        epoch: u64,
+        at: BootInstant,
+    ) -> (WriteId, BootInstant) {
         let mut state = self.state.lock();
         state.agreed = None;
         // Closed before and not agreed since: closed all the time.
@@ -147,7 +169,10 @@ impl Fencing {
     /// Takes note of the fence: one that is open later than it was closed was opened without this node.
     pub(super) fn saw(&self, fence: &Fence, now: BootInstant) {
         let mut state = self.state.lock();
-        if !fence.open && fence.epoch > FIRST_EPOCH && state.seen_closed.is_none_or(|(epoch, _)| epoch < fence.epoch) {
+        if !fence.open
+            && fence.epoch > FIRST_EPOCH
+            && state.seen_closed.is_none_or(|(epoch, _)| epoch < fence.epoch)
+        {
             state.seen_closed = Some((fence.epoch, now));
         }
         if fence.open && state.closed.is_some_and(|(epoch, _)| epoch < fence.epoch) {
@@ -161,7 +186,13 @@ impl Fencing {
     }
 
     /// A write may take effect later. Its keys are remembered, up to a number of them.
-    pub(super) fn unknown(&self, write: WriteId, keys: Arc<[Key]>, until: BootInstant, now: BootInstant) {
+    pub(super) fn unknown(
+        &self,
+        write: WriteId,
+        keys: Arc<[Key]>,
+        until: BootInstant,
+        now: BootInstant,
+    ) {
         let mut state = self.state.lock();
         state.forget(now);
         let Some(cover) = state.under_way.remove(&write.number) else { return };
@@ -178,14 +209,19 @@ impl Fencing {
         let mut state = self.state.lock();
         let there = |cover: &CoverKind| matches!(cover, CoverKind::Marked(instance) if **instance == *agreement.instance);
         // Marks that were set since stand where it was agreed before: an agreement to an epoch is never changed.
-        if state.agreed.as_ref().is_some_and(|agreed| agreed.epoch >= agreement.epoch && agreed != agreement) {
+        if state
+            .agreed
+            .as_ref()
+            .is_some_and(|agreed| agreed.epoch >= agreement.epoch && agreed != agreement)
+        {
             return Agreed::Otherwise;
         }
         state.forget(now);
         if !state.under_way.values().all(there) || state.blind_until.is_some() {
             return Agreed::NotYet;
         }
-        let elsewhere: Vec<_> = state.unresolved.iter().filter(|one| !there(&one.cover)).cloned().collect();
+        let elsewhere: Vec<_> =
+            state.unresolved.iter().filter(|one| !there(&one.cover)).cloned().collect();
         if !elsewhere.is_empty() {
             return Agreed::MarkFirst(elsewhere);
         }
@@ -259,9 +295,18 @@ mod tests {
         let fencing = Fencing::default();
         let (instance, start) = (Arc::from("one"), BootInstant::default());
         let now = kvstore_types::Timestamp::default();
-        let fence = Fence { store: 1, server: 1, epoch: 3, open: true, instance: "one".into(), now, nodes: Vec::new() };
+        let fence = Fence {
+            store: 1,
+            server: 1,
+            epoch: 3,
+            open: true,
+            instance: "one".into(),
+            now,
+            nodes: Vec::new(),
+        };
         assert!(!fencing.reach(fence.server));
-        let (soon, late) = (start.after(Duration::from_secs(600)), start.after(Duration::from_secs(601)));
+        let (soon, late) =
+            (start.after(Duration::from_secs(600)), start.after(Duration::from_secs(601)));
         let abandon = |keys: Arc<[Key]>| {
             let (write, _) = fencing.enter_marked(&instance, &fence).unwrap();
             fencing.unknown(write, keys, soon, start);
@@ -272,9 +317,15 @@ mod tests {
         let held: usize = fencing.state.lock().unresolved.iter().map(|one| one.keys.len()).sum();
         assert_eq!(held, CACHE_UNRESOLVED_KEYS_MAX);
         let agreement = Agreement { epoch: 4, instance: "two".into() };
-        assert!(matches!(fencing.agree(&agreement, start), Agreed::NotYet), "marks of unknown keys can't be set elsewhere");
+        assert!(
+            matches!(fencing.agree(&agreement, start), Agreed::NotYet),
+            "marks of unknown keys can't be set elsewhere"
+        );
         assert!(!fencing.is_idle(start));
-        assert!(matches!(fencing.agree(&agreement, late), Agreed::Yes), "none of them can take effect any more");
+        assert!(
+            matches!(fencing.agree(&agreement, late), Agreed::Yes),
+            "none of them can take effect any more"
+        );
         assert!(fencing.is_idle(late) && fencing.state.lock().unresolved.is_empty());
     }
 }

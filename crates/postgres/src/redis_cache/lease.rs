@@ -19,13 +19,22 @@ pub(super) struct Lease {
 impl Lease {
     /// Whether entries of its epoch count on this connection at this moment.
     pub(super) fn vouches(&self, link: &Connection, times: &CacheTimes, now: BootInstant) -> bool {
-        self.fence.open && self.asked.until(now) <= times.lease && *self.fence.instance == *link.instance
+        self.fence.open
+            && self.asked.until(now) <= times.lease
+            && *self.fence.instance == *link.instance
     }
 
     /// Whether this payload is the truth at this moment.
-    pub(super) fn counts(&self, payload: &Payload, link: &Connection, times: &CacheTimes, now: BootInstant) -> bool {
+    pub(super) fn counts(
+        &self,
+        payload: &Payload,
+        link: &Connection,
+        times: &CacheTimes,
+        now: BootInstant,
+    ) -> bool {
         let ours = payload.store == self.fence.store && payload.epoch == self.fence.epoch;
-        ours && self.vouches(link, times, now) && payload.entry.as_ref().is_none_or(|entry| self.is_alive(entry, times, now))
+        ours && self.vouches(link, times, now)
+            && payload.entry.as_ref().is_none_or(|entry| self.is_alive(entry, times, now))
     }
 
     /// For how long Redis may keep what ends at this time. Redis counts it by itself, so an entry that has ended does not come back where
@@ -34,14 +43,17 @@ impl Lease {
         let most = Duration::from_secs(CACHE_ENTRY_SECONDS);
         ends.map_or(most, |at| {
             let left = at.as_micros().saturating_sub(self.fence.now.as_micros());
-            Duration::from_micros(u64::try_from(left).unwrap_or(0)).saturating_sub(self.asked.until(now)).min(most)
+            Duration::from_micros(u64::try_from(left).unwrap_or(0))
+                .saturating_sub(self.asked.until(now))
+                .min(most)
         })
     }
 
     /// Whether an entry has certainly not expired: the backing store's clock was read after the question was sent.
     fn is_alive(&self, entry: &Entry, times: &CacheTimes, now: BootInstant) -> bool {
         let passed = (self.asked.until(now) + times.clock_margin).as_micros();
-        let latest = self.fence.now.as_micros().saturating_add(i64::try_from(passed).unwrap_or(i64::MAX));
+        let latest =
+            self.fence.now.as_micros().saturating_add(i64::try_from(passed).unwrap_or(i64::MAX));
         entry.header.is_live(Timestamp::from_micros(latest))
     }
 }
@@ -59,8 +71,13 @@ impl LastLease {
         let lease = Arc::new(Lease { fence, asked });
         self.0.rcu(|last| match last {
             // Another run of the server counts its epochs anew, or from where it had them.
-            Some(last) if last.fence.server != lease.fence.server && last.asked > asked => Some(Arc::clone(last)),
-            Some(last) if last.fence.server == lease.fence.server && (last.fence.epoch, last.asked) > (lease.fence.epoch, asked) => {
+            Some(last) if last.fence.server != lease.fence.server && last.asked > asked => {
+                Some(Arc::clone(last))
+            }
+            Some(last)
+                if last.fence.server == lease.fence.server
+                    && (last.fence.epoch, last.asked) > (lease.fence.epoch, asked) =>
+            {
                 Some(Arc::clone(last))
             }
             _ => Some(Arc::clone(&lease)),

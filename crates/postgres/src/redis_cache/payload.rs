@@ -39,7 +39,12 @@ pub(super) enum PayloadError {
 }
 
 /// The stored form of an answer for this key.
-pub(super) fn encode(key: &Key, store: u64, epoch: u64, entry: Option<(&Entry, &Bytes)>) -> Vec<u8> {
+pub(super) fn encode(
+    key: &Key,
+    store: u64,
+    epoch: u64,
+    entry: Option<(&Entry, &Bytes)>,
+) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEAD + 64 + entry.map_or(0, |(_, value)| value.len()));
     let kind = match entry {
         None => ABSENT,
@@ -87,13 +92,23 @@ impl Payload {
             ABSENT if rest.is_empty() => None,
             PRESENT | TYPED => {
                 let header = Header::decode(&mut rest).map_err(|_| PayloadError::Damaged)?;
-                let kept = if *kind == TYPED { Some(take_media_type(&mut rest).ok_or(PayloadError::Damaged)?) } else { None };
+                let kept = if *kind == TYPED {
+                    Some(take_media_type(&mut rest).ok_or(PayloadError::Damaged)?)
+                } else {
+                    None
+                };
                 if header.value_len != rest.len() as u64 {
                     return Err(PayloadError::Damaged);
                 }
-                let media_type = kept.map(|kept| media_type_of(kept, header.revision, Some(rest))).transpose();
+                let media_type =
+                    kept.map(|kept| media_type_of(kept, header.revision, Some(rest))).transpose();
                 let media_type = media_type.map_err(|_| PayloadError::Damaged)?.flatten();
-                Some(Entry { key: key.clone(), header, media_type, value: Some(bytes.slice_ref(rest)) })
+                Some(Entry {
+                    key: key.clone(),
+                    header,
+                    media_type,
+                    value: Some(bytes.slice_ref(rest)),
+                })
             }
             _ => return Err(PayloadError::Damaged),
         };
@@ -120,35 +135,59 @@ mod tests {
 
     fn header(value_len: u64) -> Header {
         let at = Timestamp::from_micros;
-        Header { version: 3, revision: Revision(300), created_at: at(1), updated_at: at(2), expires_at: Some(at(3)), value_len }
+        Header {
+            version: 3,
+            revision: Revision(300),
+            created_at: at(1),
+            updated_at: at(2),
+            expires_at: Some(at(3)),
+            value_len,
+        }
     }
 
     #[test]
     fn the_first_format_is_read() {
         // Written by the first version; what a running cluster holds must stay readable, or be refused by its format byte.
         let stored = Bytes::from_static(&[
-            1, 82, 168, 50, 98, 1, 7, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 3, 172, 2, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0,
-            0, 3, 0, 0, 0, 0, 0, 0, 0, 2, b'h', b'i',
+            1, 82, 168, 50, 98, 1, 7, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 3, 172, 2, 1, 0,
+            0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, b'h', b'i',
         ]);
-        let (value, entry) = (Bytes::from_static(b"hi"), Entry::new(key("a"), header(2), "hi".into()));
+        let (value, entry) =
+            (Bytes::from_static(b"hi"), Entry::new(key("a"), header(2), "hi".into()));
         assert_eq!(encode(&key("a"), 7, 9, Some((&entry, &value))), stored, "the stored form");
-        assert_eq!(Payload::decode(&key("a"), &stored), Ok(Payload { store: 7, epoch: 9, entry: Some(entry) }));
+        assert_eq!(
+            Payload::decode(&key("a"), &stored),
+            Ok(Payload { store: 7, epoch: 9, entry: Some(entry) })
+        );
     }
 
     #[test]
     fn no_changed_byte_goes_unnoticed_and_a_media_type_comes_back() {
-        let entry = Entry { media_type: MediaType::new("a/b").ok(), ..Entry::new(key("a"), header(2), "hi".into()) };
+        let entry = Entry {
+            media_type: MediaType::new("a/b").ok(),
+            ..Entry::new(key("a"), header(2), "hi".into())
+        };
         let stored = encode(&key("a"), 7, 9, Some((&entry, &Bytes::from_static(b"hi"))));
-        assert_eq!(Payload::decode(&key("a"), &stored.clone().into()), Ok(Payload { store: 7, epoch: 9, entry: Some(entry) }));
+        assert_eq!(
+            Payload::decode(&key("a"), &stored.clone().into()),
+            Ok(Payload { store: 7, epoch: 9, entry: Some(entry) })
+        );
         for at in 0..stored.len() {
             let mut damaged = stored.clone();
             damaged[at] ^= 1;
             assert!(Payload::decode(&key("a"), &damaged.into()).is_err(), "byte {at} was changed");
         }
         for len in 0..stored.len() {
-            assert!(Payload::decode(&key("a"), &Bytes::copy_from_slice(&stored[..len])).is_err(), "cut to {len} bytes");
+            assert!(
+                Payload::decode(&key("a"), &Bytes::copy_from_slice(&stored[..len])).is_err(),
+                "cut to {len} bytes"
+            );
         }
-        assert_eq!(Payload::decode(&key("b"), &stored.into()), Err(PayloadError::Damaged), "the payload of another key");
+        assert_eq!(
+            Payload::decode(&key("b"), &stored.into()),
+            Err(PayloadError::Damaged),
+            "the payload of another key"
+        );
     }
 
     /// An earlier version filled it from a row that a still earlier one had written over JSON.
@@ -157,13 +196,18 @@ mod tests {
         let named = |name: &str| MediaType::new(name).ok();
         for (text, expected) in [("hi", None), ("[]", named("application/json"))] {
             // A type of the same length, whose name is changed in the payload.
-            let typed = Entry { media_type: named("application/abcd"), ..Entry::new(key("a"), header(2), text.into()) };
-            let mut stored = encode(&key("a"), 7, 9, Some((&typed, &Bytes::copy_from_slice(text.as_bytes()))));
+            let typed = Entry {
+                media_type: named("application/abcd"),
+                ..Entry::new(key("a"), header(2), text.into())
+            };
+            let mut stored =
+                encode(&key("a"), 7, 9, Some((&typed, &Bytes::copy_from_slice(text.as_bytes()))));
             let at = stored.windows(4).position(|part| part == b"abcd").expect("its type");
             stored[at..at + 4].copy_from_slice(b"json");
             let sum = checksum(&key("a"), &stored[KIND_AT..]).to_le_bytes();
             stored[CRC_AT..KIND_AT].copy_from_slice(&sum);
-            let found = Payload::decode(&key("a"), &stored.into()).map(|payload| payload.entry.and_then(|entry| entry.media_type));
+            let found = Payload::decode(&key("a"), &stored.into())
+                .map(|payload| payload.entry.and_then(|entry| entry.media_type));
             assert_eq!(found, Ok(expected), "{text}");
         }
     }
@@ -171,6 +215,9 @@ mod tests {
     #[test]
     fn absence_comes_back() {
         let stored = encode(&key("a"), 7, 9, None);
-        assert_eq!(Payload::decode(&key("a"), &stored.into()), Ok(Payload { store: 7, epoch: 9, entry: None }));
+        assert_eq!(
+            Payload::decode(&key("a"), &stored.into()),
+            Ok(Payload { store: 7, epoch: 9, entry: None })
+        );
     }
 }

@@ -73,7 +73,11 @@ pub(super) struct Reconnector {
 
 impl Reconnector {
     /// Takes note of where Redis is. Nothing is connected yet.
-    pub(super) fn new(config: &CacheConfig, names: Arc<Names>, metrics: CacheMetrics) -> Result<Self, OpenError> {
+    pub(super) fn new(
+        config: &CacheConfig,
+        names: Arc<Names>,
+        metrics: CacheMetrics,
+    ) -> Result<Self, OpenError> {
         let client = client(config).map_err(OpenError::Cache)?;
         Ok(Self {
             client,
@@ -120,7 +124,10 @@ impl Reconnector {
 
     fn say_off(&self, reason: &str) {
         if self.said.swap(SAID_OFF, Ordering::Relaxed) != SAID_OFF {
-            tracing::warn!(reason, "the cache is off: Redis does not serve; requests go to the database until it does");
+            tracing::warn!(
+                reason,
+                "the cache is off: Redis does not serve; requests go to the database until it does"
+            );
         }
     }
 
@@ -147,7 +154,10 @@ impl Reconnector {
                 }
                 continue;
             };
-            if tokio::time::timeout(Duration::from_millis(CACHE_PING_MS), self.given_up.notified()).await.is_err() {
+            if tokio::time::timeout(Duration::from_millis(CACHE_PING_MS), self.given_up.notified())
+                .await
+                .is_err()
+            {
                 self.look_at(&link).await;
             }
         }
@@ -157,7 +167,9 @@ impl Reconnector {
         let fresh = self.names.next();
         // Each answer has a time of its own; something that is not Redis may keep giving bytes.
         let opening = Connection::open(client, self.answer, &fresh);
-        let link = tokio::time::timeout(self.answer * 4, opening).await.map_err(|_| ConnectionError::Timeout)??;
+        let link = tokio::time::timeout(self.answer * 4, opening)
+            .await
+            .map_err(|_| ConnectionError::Timeout)??;
         self.current.store(Some(Arc::new(link)));
         self.renewed.notify_waiters();
         Ok(())
@@ -171,7 +183,10 @@ impl Reconnector {
             Err(error) => Err(error),
         };
         match looked {
-            Ok(()) => self.latency_micros.store(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX).max(1), Ordering::Relaxed),
+            Ok(()) => self.latency_micros.store(
+                u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX).max(1),
+                Ordering::Relaxed,
+            ),
             Err(error) => self.give_up(link, &error.to_string()),
         }
     }

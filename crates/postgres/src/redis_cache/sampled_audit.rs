@@ -23,7 +23,8 @@ impl SampledAudit {
 
     /// Compares this hit, if it is its turn.
     pub(super) fn maybe(&self, guard: &Arc<WriteGuard>, key: &Key, payload: &Payload) {
-        if self.one_in > 0 && self.hits.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.one_in) {
+        if self.one_in > 0 && self.hits.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.one_in)
+        {
             tokio::spawn(compare(Arc::clone(guard), key.clone(), payload.clone()));
         }
     }
@@ -31,14 +32,19 @@ impl SampledAudit {
 
 async fn compare(guard: Arc<WriteGuard>, key: Key, payload: Payload) {
     // A backing store that can't be asked now says nothing about the cache.
-    let Ok(truth) = guard.backing_store.read(&key, Projection::Full, Consistency::Linearizable).await else { return };
+    let Ok(truth) =
+        guard.backing_store.read(&key, Projection::Full, Consistency::Linearizable).await
+    else {
+        return;
+    };
     guard.metrics.compared.increment(1);
     if truth == payload.entry {
         return;
     }
     let revision = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.header.revision);
     // Another revision may have come after the hit. It is a fault only if the cache still answers with the old one.
-    if revision(&truth) != revision(&payload.entry) && !still_answers(&guard, &key, &payload).await {
+    if revision(&truth) != revision(&payload.entry) && !still_answers(&guard, &key, &payload).await
+    {
         return;
     }
     guard.metrics.mismatches.increment(1);
@@ -56,5 +62,9 @@ async fn still_answers(guard: &WriteGuard, key: &Key, payload: &Payload) -> bool
     let (Some(link), Some(_)) = (guard.links.current(), guard.lease.get()) else { return false };
     let Ok(Some(bytes)) = link.get(key).await else { return false };
     let Ok(found) = Payload::decode(key, &bytes) else { return false };
-    found == *payload && guard.lease.get().is_some_and(|lease| lease.counts(&found, &link, &guard.times, BootInstant::now()))
+    found == *payload
+        && guard
+            .lease
+            .get()
+            .is_some_and(|lease| lease.counts(&found, &link, &guard.times, BootInstant::now()))
 }

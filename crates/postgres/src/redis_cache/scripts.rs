@@ -6,7 +6,8 @@ use redis::{Cmd, Script};
 
 pub(super) const INSTANCE_KEY: &str = "kvi";
 
-pub(super) static ATTACH: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/attach.lua")));
+pub(super) static ATTACH: LazyLock<Script> =
+    LazyLock::new(|| Script::new(include_str!("scripts/attach.lua")));
 static MARK: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/mark.lua")));
 static UNMARK: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/unmark.lua")));
 static TOKEN: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/token.lua")));
@@ -32,7 +33,13 @@ fn call(script: &Script, keys: &[Vec<u8>]) -> Cmd {
 }
 
 /// Sets a write's mark on keys, for so many milliseconds, unless Redis's time is after `too_late`.
-pub(super) fn mark<'a>(instance: &str, keys: impl Iterator<Item = &'a [u8]>, mark: &str, ttl: u64, too_late: u64) -> Cmd {
+pub(super) fn mark<'a>(
+    instance: &str,
+    keys: impl Iterator<Item = &'a [u8]>,
+    mark: &str,
+    ttl: u64,
+    too_late: u64,
+) -> Cmd {
     let keys: Vec<_> = std::iter::once(INSTANCE_KEY.into()).chain(keys.flat_map(names)).collect();
     let mut call = call(&MARK, &keys);
     call.arg(instance).arg(mark).arg(ttl).arg(too_late);

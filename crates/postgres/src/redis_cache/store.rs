@@ -6,9 +6,13 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_storage::{
-    BackingStore, Budget, CacheStatus, Capabilities, Checkpoint, Cover, Held, OpenError, Status, Store, StoreError, hold_entry,
+    BackingStore, Budget, CacheStatus, Capabilities, Checkpoint, Cover, Held, OpenError, Status,
+    Store, StoreError, hold_entry,
 };
-use kvstore_types::{Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, WriteBatch};
+use kvstore_types::{
+    Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Revision, WriteBatch,
+};
 use tokio::task::AbortHandle;
 
 use super::{
@@ -37,17 +41,30 @@ pub(crate) struct Cached {
 
 impl Cached {
     /// Starts the tasks of a cache. Redis need not be there.
-    pub(crate) fn start(backing_store: Arc<dyn BackingStore>, config: &CacheConfig) -> Result<Self, OpenError> {
-        let metrics = if config.url.is_some() { CacheMetrics::default() } else { CacheMetrics::none() };
+    pub(crate) fn start(
+        backing_store: Arc<dyn BackingStore>,
+        config: &CacheConfig,
+    ) -> Result<Self, OpenError> {
+        let metrics =
+            if config.url.is_some() { CacheMetrics::default() } else { CacheMetrics::none() };
         let names = Arc::new(Names::new().map_err(|error| OpenError::Cache(error.to_string()))?);
         let links = Arc::new(Reconnector::new(config, Arc::clone(&names), metrics.clone())?);
         let (chores, doer) = BackgroundOps::new(Arc::clone(&links), metrics.clone());
         let connected = (Arc::clone(&links), chores);
-        let guard = Arc::new(WriteGuard::new(backing_store, config.times, connected, names, metrics));
+        let guard =
+            Arc::new(WriteGuard::new(backing_store, config.times, connected, names, metrics));
         // It ends by itself, once all that was left is done.
         tokio::spawn(doer.run());
-        let tasks = [tokio::spawn(links.keep()).abort_handle(), tokio::spawn(fence_keeper::keep(Arc::clone(&guard))).abort_handle()];
-        Ok(Self { compare: SampledAudit::new(config.times.compare_one_in), guard, budget: config.budget.clone(), tasks })
+        let tasks = [
+            tokio::spawn(links.keep()).abort_handle(),
+            tokio::spawn(fence_keeper::keep(Arc::clone(&guard))).abort_handle(),
+        ];
+        Ok(Self {
+            compare: SampledAudit::new(config.times.compare_one_in),
+            guard,
+            budget: config.budget.clone(),
+            tasks,
+        })
     }
 
     fn backing_store(&self) -> &dyn BackingStore {
@@ -57,13 +74,17 @@ impl Cached {
     /// What lies under a key, if it is sound and of this store. Damage is evicted.
     async fn look_up(&self, link: &Arc<Connection>, key: &Key) -> Option<Found> {
         let answer = link.get(key).await;
-        let Some(bytes) = self.guard.links.checked(link, answer)? else { return Some(Found::Nothing) };
+        let Some(bytes) = self.guard.links.checked(link, answer)? else {
+            return Some(Found::Nothing);
+        };
         match Payload::decode(key, &bytes) {
             // Where the budget has no room for it the backing store is asked, and says so.
-            Ok(Payload { entry, store, epoch }) => match entry.map(|entry| hold_entry(&self.budget, entry)).transpose() {
-                Ok(entry) => Some(Found::Payload(Payload { entry, store, epoch })),
-                Err(_) => Some(Found::Nothing),
-            },
+            Ok(Payload { entry, store, epoch }) => {
+                match entry.map(|entry| hold_entry(&self.budget, entry)).transpose() {
+                    Ok(entry) => Some(Found::Payload(Payload { entry, store, epoch })),
+                    Err(_) => Some(Found::Nothing),
+                }
+            }
             Err(error) => {
                 self.guard.metrics.errors.increment(1);
                 tracing::debug!(%error, key = ?key, "what is cached can't be used");
@@ -73,7 +94,12 @@ impl Cached {
         }
     }
 
-    async fn read_through(&self, link: &Arc<Connection>, key: &Key, projection: Projection) -> Result<Option<Entry>, StoreError> {
+    async fn read_through(
+        &self,
+        link: &Arc<Connection>,
+        key: &Key,
+        projection: Projection,
+    ) -> Result<Option<Entry>, StoreError> {
         let WriteGuard { lease, times, metrics, .. } = &*self.guard;
         if !lease.get().is_some_and(|lease| lease.vouches(link, times, BootInstant::now())) {
             metrics.bypassed.increment(1);
@@ -124,10 +150,15 @@ impl Cached {
     fn fill(&self, key: &Key, seen: &Lease, entry: Option<&Entry>, token: String) {
         let found: Option<(_, &Bytes)> = match entry {
             None => None,
-            Some(entry @ Entry { value: Some(value), .. }) if value.len() <= CACHE_VALUE_BYTES_MAX => Some((entry, value)),
+            Some(entry @ Entry { value: Some(value), .. })
+                if value.len() <= CACHE_VALUE_BYTES_MAX =>
+            {
+                Some((entry, value))
+            }
             Some(_) => return,
         };
-        let kept = seen.keeps(found.and_then(|(entry, _)| entry.header.expires_at), BootInstant::now());
+        let kept =
+            seen.keeps(found.and_then(|(entry, _)| entry.header.expires_at), BootInstant::now());
         if kept < Duration::from_millis(1) {
             return;
         }
@@ -136,9 +167,13 @@ impl Cached {
     }
 
     /// Brings a write of these keys under cover.
-    async fn cover(&self, keys: impl Iterator<Item = &Key> + Send) -> Result<Box<dyn Cover>, StoreError> {
+    async fn cover(
+        &self,
+        keys: impl Iterator<Item = &Key> + Send,
+    ) -> Result<Box<dyn Cover>, StoreError> {
         // Without Redis there is nowhere to mark them.
-        let keys = if self.guard.links.has_redis() { keys.cloned().collect() } else { Arc::default() };
+        let keys =
+            if self.guard.links.has_redis() { keys.cloned().collect() } else { Arc::default() };
         Ok(Box::new(self.guard.cover(keys).await?))
     }
 }
@@ -157,7 +192,12 @@ fn project(entry: Option<Entry>, projection: Projection) -> Option<Entry> {
 
 #[async_trait]
 impl Store for Cached {
-    async fn read(&self, key: &Key, projection: Projection, consistency: Consistency) -> Result<Option<Entry>, StoreError> {
+    async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> Result<Option<Entry>, StoreError> {
         if let Some(link) = self.guard.links.current() {
             return self.read_through(&link, key, projection).await;
         }
@@ -165,11 +205,19 @@ impl Store for Cached {
         self.backing_store().read(key, projection, consistency).await
     }
 
-    async fn read_many(&self, keys: &[Key], consistency: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    async fn read_many(
+        &self,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
         self.backing_store().read_many(keys, consistency).await
     }
 
-    async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError> {
+    async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Held<Page>, StoreError> {
         self.backing_store().read_range(scan, consistency).await
     }
 
@@ -196,7 +244,11 @@ impl Store for Cached {
     }
 
     fn status(&self) -> Status {
-        let cache = || CacheStatus { backend: "redis", state: self.guard.state().as_str(), latency: self.guard.links.latency() };
+        let cache = || CacheStatus {
+            backend: "redis",
+            state: self.guard.state().as_str(),
+            latency: self.guard.links.latency(),
+        };
         Status { cache: self.guard.links.has_redis().then(cache), ..self.backing_store().status() }
     }
 

@@ -70,13 +70,21 @@ impl WriteGuard {
     pub(super) async fn take(&self, turn: Turn) -> Result<Fence, StoreError> {
         let asked = BootInstant::now();
         let limit = Duration::from_millis(CACHE_FENCE_TURN_MS_MAX);
-        let fence = match tokio::time::timeout(limit, self.backing_store.fence(self.names.node, &turn)).await {
-            Ok(Ok(fence)) => fence,
-            // A turn is no write of a caller's: whether it was taken or not, taking it again is safe.
-            Ok(Err(StoreError::Unknown(why))) => return Err(why.reason.caused_by(why.cause.unwrap_or_default())),
-            Ok(Err(error)) => return Err(error),
-            Err(_) => return Err(Reason::DatabaseUnavailable.caused_by("the fence of the cache could not be reached in time")),
-        };
+        let fence =
+            match tokio::time::timeout(limit, self.backing_store.fence(self.names.node, &turn))
+                .await
+            {
+                Ok(Ok(fence)) => fence,
+                // A turn is no write of a caller's: whether it was taken or not, taking it again is safe.
+                Ok(Err(StoreError::Unknown(why))) => {
+                    return Err(why.reason.caused_by(why.cause.unwrap_or_default()));
+                }
+                Ok(Err(error)) => return Err(error),
+                Err(_) => {
+                    return Err(Reason::DatabaseUnavailable
+                        .caused_by("the fence of the cache could not be reached in time"));
+                }
+            };
         let is_other_server = self.fencing.reach(fence.server);
         if is_other_server {
             *self.last_beat.lock() = None;
@@ -111,7 +119,10 @@ impl WriteGuard {
     /// How the cache is.
     pub(super) fn state(&self) -> CacheState {
         let Some(link) = self.links.current() else { return CacheState::Off };
-        let vouches = self.lease.get().is_some_and(|lease| lease.vouches(&link, &self.times, BootInstant::now()));
+        let vouches = self
+            .lease
+            .get()
+            .is_some_and(|lease| lease.vouches(&link, &self.times, BootInstant::now()));
         if vouches { CacheState::On } else { CacheState::Closed }
     }
 
@@ -122,7 +133,11 @@ impl WriteGuard {
     /// Makes sure that others count with this node, and gives the fence as it was last seen.
     async fn joined(&self) -> Result<Arc<Lease>, StoreError> {
         // Read before the beat is looked at: it is not of a server that this node has not joined.
-        let fresh = || self.lease.get().filter(|_| self.since_beat().is_some_and(|age| age <= self.times.lapse));
+        let fresh = || {
+            self.lease
+                .get()
+                .filter(|_| self.since_beat().is_some_and(|age| age <= self.times.lapse))
+        };
         // The first beat at another server may only take back what was agreed to before.
         for _ in 0..3 {
             if let Some(lease) = fresh() {
@@ -138,8 +153,15 @@ impl WriteGuard {
 
     /// The turn of one for all. Where the backing store does not answer, those who wait must not ask one after the other.
     async fn one(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, StoreError> {
-        let waited = tokio::time::timeout(Duration::from_millis(CACHE_FENCE_TURN_MS_MAX), self.closing.lock()).await;
-        waited.map_err(|_| Reason::DatabaseUnavailable.caused_by("the fence of the cache could not be reached in time"))
+        let waited = tokio::time::timeout(
+            Duration::from_millis(CACHE_FENCE_TURN_MS_MAX),
+            self.closing.lock(),
+        )
+        .await;
+        waited.map_err(|_| {
+            Reason::DatabaseUnavailable
+                .caused_by("the fence of the cache could not be reached in time")
+        })
     }
 
     /// Brings a write of these keys under cover. Only after that may it reach the backing store.
@@ -170,12 +192,27 @@ impl WriteGuard {
         Ok(covered)
     }
 
-    fn covered(self: &Arc<Self>, write: WriteId, keys: Arc<[Key]>, mark: Option<Arc<str>>) -> Covered {
-        Covered { guard: Arc::clone(self), write, keys, mark, since: BootInstant::now(), begun: AtomicBool::new(false) }
+    fn covered(
+        self: &Arc<Self>,
+        write: WriteId,
+        keys: Arc<[Key]>,
+        mark: Option<Arc<str>>,
+    ) -> Covered {
+        Covered {
+            guard: Arc::clone(self),
+            write,
+            keys,
+            mark,
+            since: BootInstant::now(),
+            begun: AtomicBool::new(false),
+        }
     }
 
     /// Closes the fence, unless it is closed and this node has not agreed since.
-    pub(super) async fn close_for(&self, write: Option<WriteId>) -> Result<(WriteId, BootInstant), StoreError> {
+    pub(super) async fn close_for(
+        &self,
+        write: Option<WriteId>,
+    ) -> Result<(WriteId, BootInstant), StoreError> {
         if let Some(entered) = self.fencing.enter_bare(write) {
             return Ok(entered);
         }
@@ -185,7 +222,9 @@ impl WriteGuard {
         }
         // Where others do not know this node, it can't go by what they closed.
         let seen = self.lease.get().filter(|_| self.since_beat().is_some());
-        if let Some(entered) = seen.and_then(|lease| self.fencing.adopt(write, &lease.fence, BootInstant::now())) {
+        if let Some(entered) =
+            seen.and_then(|lease| self.fencing.adopt(write, &lease.fence, BootInstant::now()))
+        {
             return Ok(entered);
         }
         let closed = self.take(Turn::Close).await?;

@@ -25,7 +25,11 @@ fn postgres_conforms() {
     }
     let skipped: Vec<_> = report.skipped().collect();
     assert!(
-        skipped.iter().all(|(_, why)| ["the store makes no checkpoints", "the store keeps no changes"].contains(why)),
+        skipped.iter().all(|(_, why)| [
+            "the store makes no checkpoints",
+            "the store keeps no changes"
+        ]
+        .contains(why)),
         "skipped cases: {skipped:?}"
     );
 }

@@ -12,7 +12,10 @@ use std::{
 
 use async_trait::async_trait;
 use kvstore_conformance::{EAGER, Fixture, START, Stop};
-use kvstore_postgres::{CacheConfig, Pooling, PostgresConfig, distribute_postgres, migrate_postgres, open_cached, open_postgres_at};
+use kvstore_postgres::{
+    CacheConfig, Pooling, PostgresConfig, distribute_postgres, migrate_postgres, open_cached,
+    open_postgres_at,
+};
 use kvstore_storage::{ManualClock, Store};
 use kvstore_testkit::{PgBouncer, PoolMode};
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -25,8 +28,7 @@ use crate::cache::{
 
 const GIVEN: &str = "KVSTORE_TEST_DATABASE_URL";
 /// What kvstore makes in a database.
-const REMOVE: &str =
-    "DROP TABLE IF EXISTS kv, kv_requests, kv_meta, kv_fence, kv_fence_nodes, refinery_schema_history; DROP SEQUENCE IF EXISTS kv_revision";
+const REMOVE: &str = "DROP TABLE IF EXISTS kv, kv_requests, kv_meta, kv_fence, kv_fence_nodes, refinery_schema_history; DROP SEQUENCE IF EXISTS kv_revision";
 
 /// Empties a database of the tests for the next case: making a database and its tables takes longer than most cases.
 const EMPTY: &str = "TRUNCATE kv, kv_requests, kv_meta, kv_fence_nodes; ALTER SEQUENCE kv_revision RESTART; \
@@ -82,11 +84,15 @@ impl Home {
         static TURNS: std::sync::LazyLock<Arc<Mutex<()>>> = std::sync::LazyLock::new(Arc::default);
         if let Some(url) = std::env::var(GIVEN).ok().filter(|_| !is_own) {
             let turn = Arc::clone(&TURNS).lock_owned().await;
-            let ended = Command::new("psql").args(["-X", "-q", "-v", "ON_ERROR_STOP=1", "-c", REMOVE, &url]).status()?;
+            let ended = Command::new("psql")
+                .args(["-X", "-q", "-v", "ON_ERROR_STOP=1", "-c", REMOVE, &url])
+                .status()?;
             if !ended.success() {
                 return Err(Stop::Failed(format!("psql failed on {GIVEN}")));
             }
-            let counted = Command::new("psql").args(["-X", "-q", "-A", "-t", "-c", HAS_CITUS, &url]).output()?;
+            let counted = Command::new("psql")
+                .args(["-X", "-q", "-A", "-t", "-c", HAS_CITUS, &url])
+                .output()?;
             if counted.stdout.starts_with(b"1") {
                 distribute_postgres(PostgresConfig::from_url(&url)?).await?;
             }
@@ -95,13 +101,16 @@ impl Home {
         let server = blocking(kvstore_testkit::Postgres::shared).await?;
         let found = {
             let mut left = left();
-            left.iter().position(|(_, distributed)| *distributed == looks_distributed).map(|at| left.swap_remove(at).0)
+            left.iter()
+                .position(|(_, distributed)| *distributed == looks_distributed)
+                .map(|at| left.swap_remove(at).0)
         };
         if let Some(name) = found {
             return Ok(Self::Own { url: server.url(&name), server, looks_distributed });
         }
         let maker = Arc::clone(&server);
-        let home = Self::Own { url: blocking(move || maker.database()).await?, server, looks_distributed };
+        let home =
+            Self::Own { url: blocking(move || maker.database()).await?, server, looks_distributed };
         if looks_distributed {
             home.look_distributed().await?;
         }
@@ -129,7 +138,9 @@ impl Home {
     async fn remove(self) -> Result<(), Stop> {
         let name = self.name().to_owned();
         let Self::Own { server, .. } = self else { return Ok(()) };
-        blocking(move || server.sql("postgres", &format!("DROP DATABASE {name} WITH (FORCE)"))).await.map(drop)
+        blocking(move || server.sql("postgres", &format!("DROP DATABASE {name} WITH (FORCE)")))
+            .await
+            .map(drop)
     }
 
     /// Leaves the database to another case, empty and under another name: what a case left running must not find it.
@@ -156,8 +167,10 @@ impl Home {
 /// Runs SQL in a session of its own: a step is one transaction.
 async fn execute(url: &str, steps: &[&str]) -> Result<(), Stop> {
     // As text an error says no more than "db error".
-    let told = |what: &str, error: tokio_postgres::Error| Stop::Failed(format!("{what}: {error:?}"));
-    let (session, connection) = tokio_postgres::connect(url, NoTls).await.map_err(|error| told(url, error))?;
+    let told =
+        |what: &str, error: tokio_postgres::Error| Stop::Failed(format!("{what}: {error:?}"));
+    let (session, connection) =
+        tokio_postgres::connect(url, NoTls).await.map_err(|error| told(url, error))?;
     let driven = tokio::spawn(connection);
     for step in steps {
         session.batch_execute(step).await.map_err(|error| told(step, error))?;
@@ -166,7 +179,9 @@ async fn execute(url: &str, steps: &[&str]) -> Result<(), Stop> {
     driven.await?.map_err(|error| told("the end of a session", error))
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> anyhow::Result<T> + Send + 'static) -> Result<T, Stop> {
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> Result<T, Stop> {
     tokio::task::spawn_blocking(work).await?.map_err(|error| Stop::Failed(format!("{error:#}")))
 }
 
@@ -178,7 +193,11 @@ pub(crate) fn pooler() -> anyhow::Result<Arc<PgBouncer>> {
         return Ok(Arc::clone(pooler));
     }
     let postgres = kvstore_testkit::Postgres::shared()?;
-    Ok(Arc::clone(shared.insert(Arc::new(PgBouncer::start(postgres.port(), PoolMode::Transaction, 6)?))))
+    Ok(Arc::clone(shared.insert(Arc::new(PgBouncer::start(
+        postgres.port(),
+        PoolMode::Transaction,
+        6,
+    )?))))
 }
 
 impl Postgres {
@@ -231,7 +250,8 @@ impl Postgres {
     /// Another store on the data of the first.
     async fn another(&self) -> Result<Arc<dyn Store>, Stop> {
         let opened = self.opened.lock().await;
-        let home = &opened.as_ref().ok_or_else(|| Stop::Failed("no store was opened before".into()))?.home;
+        let home =
+            &opened.as_ref().ok_or_else(|| Stop::Failed("no store was opened before".into()))?.home;
         self.open(home.url()).await
     }
 }
@@ -255,7 +275,8 @@ impl Fixture for Postgres {
         let mut opened = self.opened.lock().await;
         if opened.is_none() {
             // A pooler stands before the server of the tests, and a database of somebody's own is as it is.
-            let home = Home::make(self.is_pooled || self.is_distributed, self.is_distributed).await?;
+            let home =
+                Home::make(self.is_pooled || self.is_distributed, self.is_distributed).await?;
             *opened = Some(Opened { home, store: None });
         }
         let opened = opened.as_mut().expect("it was just made");

@@ -39,7 +39,9 @@ impl Deployment {
     /// Entries, without those that were reclaimed.
     fn entries(&self) -> String {
         let name = self.url.rsplit('/').next().expect("a name");
-        self.postgres.sql(name, "SELECT string_agg(key, ' ' ORDER BY key) FROM kv WHERE value IS NOT NULL").expect("an answer")
+        self.postgres
+            .sql(name, "SELECT string_agg(key, ' ' ORDER BY key) FROM kv WHERE value IS NOT NULL")
+            .expect("an answer")
     }
 }
 
@@ -71,7 +73,10 @@ fn two_clients_do_not_hold_one_lock_after_the_clock_was_set_back() {
         assert!(!locks(&*older, "lock").await, "it is held");
         assert_eq!(value(&*older, "lock").await.expect("a read").as_deref(), Some("v"));
         // The stamp of another key in the batch is from before the step.
-        let both = vec![Item { condition: Some(Condition::Absent), ..for_seconds("lock", 10) }, for_seconds("before", 10)];
+        let both = vec![
+            Item { condition: Some(Condition::Absent), ..for_seconds("lock", 10) },
+            for_seconds("before", 10),
+        ];
         assert!(matches!(write(&*younger, both).await, Outcome::ConditionFailed(_)), "it is held");
         bed.clock.advance(Duration::from_secs(10));
         assert!(locks(&*older, "lock").await, "it has expired");
@@ -115,7 +120,10 @@ fn what_one_node_told_to_have_expired_stays_absent_on_all_after_the_clock_was_se
         for node in [&older, &younger] {
             assert_eq!(value(&**node, "read").await.expect("a read"), None);
             let there = Item { condition: Some(Condition::Present), ..for_seconds("read", 10) };
-            assert!(matches!(write(&**node, vec![there]).await, Outcome::ConditionFailed(_)), "it is absent to writes too");
+            assert!(
+                matches!(write(&**node, vec![there]).await, Outcome::ConditionFailed(_)),
+                "it is absent to writes too"
+            );
             assert_eq!(value(&**node, "later").await.expect("a read").as_deref(), Some("v"));
         }
     });

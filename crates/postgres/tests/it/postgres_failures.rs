@@ -12,7 +12,9 @@ use bytes::Bytes;
 use kvstore_postgres::{PostgresConfig, open_postgres};
 use kvstore_storage::{Reason, Store, StoreError, StoreState};
 use kvstore_testkit::{Postgres, PostgresOptions, Proxy, Syncing};
-use kvstore_types::{Consistency, IdempotencyKey, Item, Key, Mutation, Outcome, Projection, WriteBatch};
+use kvstore_types::{
+    Consistency, IdempotencyKey, Item, Key, Mutation, Outcome, Projection, WriteBatch,
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -22,7 +24,11 @@ use tokio::{
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(4)
+        .enable_all()
+        .build()
+        .expect("a runtime");
     runtime.block_on(async { timeout(DEADLINE * 2, test).await.expect("an end in time") });
 }
 
@@ -40,7 +46,8 @@ pub(crate) fn key(text: &str) -> Key {
 }
 
 pub(crate) fn put(name: &str, value: &str) -> Arc<WriteBatch> {
-    let mutation = Mutation::Put { value: Bytes::copy_from_slice(value.as_bytes()).into(), ttl: None };
+    let mutation =
+        Mutation::Put { value: Bytes::copy_from_slice(value.as_bytes()).into(), ttl: None };
     Arc::new(WriteBatch::one(Item { key: key(name), mutation, condition: None }, None))
 }
 
@@ -63,7 +70,12 @@ async fn comes_back(store: &dyn Store, name: &str) {
 fn a_database_that_was_killed_loses_nothing_and_needs_no_restart_of_ours() {
     run(async {
         let options = PostgresOptions { syncing: Syncing::On, ..PostgresOptions::default() };
-        let postgres = Arc::new(tokio::task::spawn_blocking(|| Postgres::start(options)).await.expect("a task").expect("a cluster"));
+        let postgres = Arc::new(
+            tokio::task::spawn_blocking(|| Postgres::start(options))
+                .await
+                .expect("a task")
+                .expect("a cluster"),
+        );
         let store = open(&postgres.database().expect("a database")).await;
         let mut acknowledged = Vec::new();
         for round in 0..3 {
@@ -95,12 +107,18 @@ fn a_database_that_was_killed_loses_nothing_and_needs_no_restart_of_ours() {
             for writer in writers {
                 acknowledged.extend(writer.await.expect("a writer"));
             }
-            assert!(store.probe().await.is_err_and(|error| error.is_retryable()), "the probe of a database that is away");
+            assert!(
+                store.probe().await.is_err_and(|error| error.is_retryable()),
+                "the probe of a database that is away"
+            );
             assert_eq!(store.status().state, StoreState::Unreachable);
             let refused = store.write(put("refused", "x")).await.expect_err("a refusal");
             assert_eq!(refused.refused_for(), Some(Reason::DatabaseUnavailable), "{refused}");
             let server = Arc::clone(&postgres);
-            tokio::task::spawn_blocking(move || server.start_again()).await.expect("a task").expect("a start");
+            tokio::task::spawn_blocking(move || server.start_again())
+                .await
+                .expect("a task")
+                .expect("a start");
             comes_back(&*store, &format!("back-{round}")).await;
             assert_eq!(store.status().state, StoreState::Ready);
         }
@@ -108,7 +126,9 @@ fn a_database_that_was_killed_loses_nothing_and_needs_no_restart_of_ours() {
             let found = value(&*store, &name).await.expect("a read").is_some();
             match answer {
                 Ok(()) => assert!(found, "{name} was acknowledged and is lost"),
-                Err(error) if error.is_not_applied() => assert!(!found, "{name} is there and got {error}"),
+                Err(error) if error.is_not_applied() => {
+                    assert!(!found, "{name} is there and got {error}")
+                }
                 Err(_) => {}
             }
         }
@@ -147,7 +167,11 @@ pub(crate) async fn proxy(database: u16, mode: Arc<AtomicU8>) -> u16 {
     port
 }
 
-async fn pass(mut client: TcpStream, mut server: TcpStream, mode: &AtomicU8) -> std::io::Result<()> {
+async fn pass(
+    mut client: TcpStream,
+    mut server: TcpStream,
+    mode: &AtomicU8,
+) -> std::io::Result<()> {
     let (mut asked, mut answered) = (vec![0; 65_536], vec![0; 65_536]);
     loop {
         tokio::select! {
@@ -206,16 +230,25 @@ fn a_commit_whose_answer_was_lost_is_unknown() {
         let proxied = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;
         let direct = open(&url).await;
         proxied.write(put("before", "1")).await.expect("an answer");
-        for (name, cut) in
-            [("lost", COMMIT_LOST), ("sent", COMMIT_SENT), ("lost-statement", STATEMENT_LOST), ("sent-statement", STATEMENT_SENT)]
-        {
+        for (name, cut) in [
+            ("lost", COMMIT_LOST),
+            ("sent", COMMIT_SENT),
+            ("lost-statement", STATEMENT_LOST),
+            ("sent-statement", STATEMENT_SENT),
+        ] {
             // With an idempotency key it takes a transaction; without, one statement.
-            let once = (cut == COMMIT_LOST || cut == COMMIT_SENT).then(|| IdempotencyKey::new(name).expect("a key"));
-            let mutation = Mutation::Put { value: Bytes::from_static(MARK.as_bytes()).into(), ttl: None };
-            let batch = Arc::new(WriteBatch::one(Item { key: key(name), mutation, condition: None }, once));
+            let once = (cut == COMMIT_LOST || cut == COMMIT_SENT)
+                .then(|| IdempotencyKey::new(name).expect("a key"));
+            let mutation =
+                Mutation::Put { value: Bytes::from_static(MARK.as_bytes()).into(), ttl: None };
+            let batch =
+                Arc::new(WriteBatch::one(Item { key: key(name), mutation, condition: None }, once));
             mode.store(cut, Ordering::SeqCst);
             let error = proxied.write(batch).await.expect_err("no answer came");
-            assert!(matches!(error, StoreError::Unknown(_)), "{name} got {error}, though its commit may have been applied");
+            assert!(
+                matches!(error, StoreError::Unknown(_)),
+                "{name} got {error}, though its commit may have been applied"
+            );
             assert_eq!(mode.load(Ordering::SeqCst), FORWARD, "the proxy has cut");
         }
         // The next ones go over new connections.
@@ -248,14 +281,23 @@ fn a_write_whose_begin_failed_alone_is_unknown() {
         let mutation = Mutation::Put { value: "1".into(), ttl: None };
         let item = Item { key: key("spoilt"), mutation, condition: None };
         // With an idempotency key it takes a transaction.
-        let batch = Arc::new(WriteBatch::one(item, Some(IdempotencyKey::new("once").expect("a key"))));
+        let batch =
+            Arc::new(WriteBatch::one(item, Some(IdempotencyKey::new("once").expect("a key"))));
         mode.store(BEGIN_SPOILT, Ordering::SeqCst);
-        let error = store.write(Arc::clone(&batch)).await.expect_err("the transaction did not begin");
+        let error =
+            store.write(Arc::clone(&batch)).await.expect_err("the transaction did not begin");
         assert_eq!(mode.load(Ordering::SeqCst), FORWARD, "the proxy has spoilt a BEGIN");
-        assert_eq!(value(&*store, "spoilt").await.expect("a read").as_deref(), Some("1"), "what was sent behind it is applied");
+        assert_eq!(
+            value(&*store, "spoilt").await.expect("a read").as_deref(),
+            Some("1"),
+            "what was sent behind it is applied"
+        );
         assert!(matches!(error, StoreError::Unknown(_)), "a write that is applied got {error}");
         let again = store.write(batch).await.expect("an answer");
-        assert!(matches!(again, Outcome::Applied(ref applied) if applied.replayed), "the repeat got {again:?}");
+        assert!(
+            matches!(again, Outcome::Applied(ref applied) if applied.replayed),
+            "the repeat got {again:?}"
+        );
     });
 }
 
@@ -267,10 +309,21 @@ fn a_restore_does_not_set_the_sequence_back() {
         let url = postgres.database().expect("a database");
         open(&url).await.shutdown().await.expect("tables");
         let name = url.rsplit('/').next().expect("a name");
-        let drawn = postgres.sql(name, "SELECT max(nextval('kv_revision')) FROM generate_series(1, 10)").expect("an answer");
-        let reach = |revision: &str| include_str!("../../src/database/sql/reach_revision.sql").replace("$1", revision);
-        assert_eq!(postgres.sql(name, &reach("5")).expect("an answer"), "", "what was drawn stays drawn");
-        assert_eq!(postgres.sql(name, "SELECT last_value FROM kv_revision").expect("an answer"), drawn);
+        let drawn = postgres
+            .sql(name, "SELECT max(nextval('kv_revision')) FROM generate_series(1, 10)")
+            .expect("an answer");
+        let reach = |revision: &str| {
+            include_str!("../../src/database/sql/reach_revision.sql").replace("$1", revision)
+        };
+        assert_eq!(
+            postgres.sql(name, &reach("5")).expect("an answer"),
+            "",
+            "what was drawn stays drawn"
+        );
+        assert_eq!(
+            postgres.sql(name, "SELECT last_value FROM kv_revision").expect("an answer"),
+            drawn
+        );
         assert_eq!(postgres.sql(name, &reach("70")).expect("an answer"), "70");
         assert_eq!(postgres.sql(name, "SELECT nextval('kv_revision')").expect("an answer"), "71");
     });
@@ -295,7 +348,11 @@ fn ten_nodes_that_start_at_once_make_the_tables_once() {
         }
         let name = url.rsplit('/').next().expect("a name");
         let each_once = "SELECT count(*) = max(version) AND count(*) = count(DISTINCT version) FROM refinery_schema_history";
-        assert_eq!(postgres.sql(name, each_once).expect("an answer"), "t", "each migration ran once");
+        assert_eq!(
+            postgres.sql(name, each_once).expect("an answer"),
+            "t",
+            "each migration ran once"
+        );
     });
 }
 
@@ -303,12 +360,19 @@ fn ten_nodes_that_start_at_once_make_the_tables_once() {
 #[test]
 fn a_primary_that_nobody_shut_off_is_left_once_another_answers() {
     run(async {
-        let first =
-            Arc::new(tokio::task::spawn_blocking(|| Postgres::start(PostgresOptions::default())).await.expect("a task").expect("one"));
+        let first = Arc::new(
+            tokio::task::spawn_blocking(|| Postgres::start(PostgresOptions::default()))
+                .await
+                .expect("a task")
+                .expect("one"),
+        );
         let url = first.database().expect("a database");
         open(&url).await.shutdown().await.expect("tables");
         let original = Arc::clone(&first);
-        let second = tokio::task::spawn_blocking(move || original.copy()).await.expect("a task").expect("the other");
+        let second = tokio::task::spawn_blocking(move || original.copy())
+            .await
+            .expect("a task")
+            .expect("the other");
         let link = Proxy::start(first.port()).expect("a link");
         let store = open(&url.replace(&first.port().to_string(), &link.port().to_string())).await;
         store.write(put("where", "first")).await.expect("an answer");
@@ -318,7 +382,11 @@ fn a_primary_that_nobody_shut_off_is_left_once_another_answers() {
         assert!(answers.iter().all(Result::is_ok), "{answers:?}");
         assert!(link.accepted() > 1, "no connection was made");
         for _ in 0..20 {
-            assert_eq!(value(&*store, "where").await.expect("an answer"), None, "the first primary answered");
+            assert_eq!(
+                value(&*store, "where").await.expect("an answer"),
+                None,
+                "the first primary answered"
+            );
         }
     });
 }

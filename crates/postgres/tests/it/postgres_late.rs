@@ -14,7 +14,9 @@ use kvstore_testkit::Postgres;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls};
 
-use crate::postgres_failures::{DEADLINE, FORWARD, HELD, HOLD, MARK, cluster, open, proxy, put, run, value};
+use crate::postgres_failures::{
+    DEADLINE, FORWARD, HELD, HOLD, MARK, cluster, open, proxy, put, run, value,
+};
 
 const SHORT: Duration = Duration::from_secs(1);
 
@@ -59,9 +61,15 @@ fn writes_that_were_given_up_are_not_applied_when_their_rows_come_free() {
         }
         let mut holder = session(&url).await;
         let held = holder.transaction().await.expect("a transaction");
-        held.execute("SELECT key FROM kv WHERE key LIKE 'held-%' FOR UPDATE", &[]).await.expect("the rows");
-        let writes: Vec<_> = names.iter().map(|name| (put(name, "late"), Arc::clone(&store))).collect();
-        let writes: Vec<_> = writes.into_iter().map(|(batch, store)| tokio::spawn(async move { store.write(batch).await })).collect();
+        held.execute("SELECT key FROM kv WHERE key LIKE 'held-%' FOR UPDATE", &[])
+            .await
+            .expect("the rows");
+        let writes: Vec<_> =
+            names.iter().map(|name| (put(name, "late"), Arc::clone(&store))).collect();
+        let writes: Vec<_> = writes
+            .into_iter()
+            .map(|(batch, store)| tokio::spawn(async move { store.write(batch).await }))
+            .collect();
         for write in writes {
             let error = write.await.expect("a task").expect_err("its row is held");
             assert!(
@@ -73,7 +81,11 @@ fn writes_that_were_given_up_are_not_applied_when_their_rows_come_free() {
         // What was still under way would have gone before this.
         store.write(put("after", "1")).await.expect("an answer");
         for name in &names {
-            assert_eq!(value(&*other, name).await.expect("a read").as_deref(), Some("old"), "{name} was given up");
+            assert_eq!(
+                value(&*other, name).await.expect("a read").as_deref(),
+                Some("old"),
+                "{name} was given up"
+            );
         }
     });
 }
@@ -90,7 +102,9 @@ fn a_write_that_was_given_up_frees_its_body_while_no_other_ends() {
         }
         let (mut holder, watcher) = (session(&url).await, session(&url).await);
         let held = holder.transaction().await.expect("a transaction");
-        held.execute("SELECT key FROM kv WHERE key LIKE 'held-%' FOR UPDATE", &[]).await.expect("the rows");
+        held.execute("SELECT key FROM kv WHERE key LIKE 'held-%' FOR UPDATE", &[])
+            .await
+            .expect("the rows");
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
         let mut others = Vec::new();
         // As many groups as may be under way.
@@ -98,7 +112,9 @@ fn a_write_that_was_given_up_frees_its_body_while_no_other_ends() {
             let store = Arc::clone(&store);
             others.push(tokio::spawn(async move { store.write(put(name, "new")).await }));
             let is_under_way = async {
-                while watcher.query_one(waiting, &[]).await.expect("an answer").get::<_, i64>(0) < number {
+                while watcher.query_one(waiting, &[]).await.expect("an answer").get::<_, i64>(0)
+                    < number
+                {
                     kvstore_testkit::pause().await;
                 }
             };
@@ -134,7 +150,10 @@ fn a_statement_that_arrives_too_late_writes_nothing() {
         let (postgres, url) = database().await;
         let mode = Arc::new(AtomicU8::new(FORWARD));
         let port = proxy(postgres.port(), Arc::clone(&mode)).await;
-        let (store, other) = (impatient(&url.replace(&postgres.port().to_string(), &port.to_string())).await, open(&url).await);
+        let (store, other) = (
+            impatient(&url.replace(&postgres.port().to_string(), &port.to_string())).await,
+            open(&url).await,
+        );
         let direct = session(&url).await;
         mode.store(HOLD, Ordering::SeqCst);
         let write = tokio::spawn({
@@ -171,11 +190,15 @@ fn a_write_that_meets_a_lock_keeps_its_connection() {
         let look = "SELECT string_agg(pid::text, ' ' ORDER BY pid) FROM pg_stat_activity \
                     WHERE datname = current_database() AND query NOT LIKE '%pg_stat_activity%' AND query NOT LIKE '%FOR UPDATE%'";
         let watcher = session(&url).await;
-        let pids = async || watcher.query_one(look, &[]).await.expect("an answer").get::<_, Option<String>>(0);
+        let pids = async || {
+            watcher.query_one(look, &[]).await.expect("an answer").get::<_, Option<String>>(0)
+        };
         let before = pids().await;
         assert!(before.is_some(), "the store has a connection");
         let held = holder.transaction().await.expect("a transaction");
-        held.execute("SELECT key FROM kv WHERE key = 'held' FOR UPDATE", &[]).await.expect("the row");
+        held.execute("SELECT key FROM kv WHERE key = 'held' FOR UPDATE", &[])
+            .await
+            .expect("the row");
         store.write(put("held", "2")).await.expect_err("its row is held");
         held.rollback().await.expect("the end of the lock");
         let store_write = store.write(put("held", "3")).await;
@@ -183,7 +206,10 @@ fn a_write_that_meets_a_lock_keeps_its_connection() {
         assert_eq!(value(&*store, "held").await.expect("a read").as_deref(), Some("3"));
         let after = pids().await.expect("the store has connections");
         let before = before.expect("a connection");
-        assert!(before.split(' ').all(|pid| after.split(' ').any(|other| other == pid)), "{before} became {after}");
+        assert!(
+            before.split(' ').all(|pid| after.split(' ').any(|other| other == pid)),
+            "{before} became {after}"
+        );
     });
 }
 
@@ -201,9 +227,16 @@ fn a_role_without_rights_is_refused_at_start() {
         owner.batch_execute(&grants).await.expect("a role");
         let as_reader = url.replacen("postgres@", &format!("{role}@"), 1);
         assert_ne!(as_reader, url, "the URL names its role");
-        let refused = open_postgres(PostgresConfig::from_url(&as_reader).expect("a URL")).await.err();
-        owner.batch_execute(&format!("DROP OWNED BY {role}; DROP ROLE {role}")).await.expect("the role goes");
+        let refused =
+            open_postgres(PostgresConfig::from_url(&as_reader).expect("a URL")).await.err();
+        owner
+            .batch_execute(&format!("DROP OWNED BY {role}; DROP ROLE {role}"))
+            .await
+            .expect("the role goes");
         let Some(OpenError::Database(reason)) = refused else { panic!("{refused:?}") };
-        assert!(reason.contains(&role) && reason.contains("INSERT on kv") && reason.contains("GRANT"), "{reason}");
+        assert!(
+            reason.contains(&role) && reason.contains("INSERT on kv") && reason.contains("GRANT"),
+            "{reason}"
+        );
     });
 }

@@ -24,7 +24,11 @@ async fn becomes(store: &dyn kvstore_storage::Store, state: StoreState, limit: D
             kvstore_testkit::pause().await;
         }
     });
-    assert!(waited.await.is_ok(), "it is {:?}, and not {state:?}, after {limit:?}", store.status().state);
+    assert!(
+        waited.await.is_ok(),
+        "it is {:?}, and not {state:?}, after {limit:?}",
+        store.status().state
+    );
 }
 
 /// One refused connection took a node out for ten minutes, though those that it had served all requests.
@@ -62,7 +66,10 @@ fn a_burst_beyond_the_connections_of_the_role_waits_for_those_that_are_open() {
         }
         assert!(requests > 0);
         let log = std::fs::read_to_string(postgres.log()).expect("the database's log");
-        assert!(log.contains(&format!("too many connections for role \"{role}\"")), "no connection was refused");
+        assert!(
+            log.contains(&format!("too many connections for role \"{role}\"")),
+            "no connection was refused"
+        );
         for node in &nodes {
             becomes(&**node, StoreState::Ready, Duration::from_secs(5)).await;
         }
@@ -77,18 +84,39 @@ fn a_read_only_primary_serves_reads_and_refuses_writes_as_not_applied() {
         let url = postgres.database().expect("a database");
         let store = open(&url).await;
         store.write(put("k", "v")).await.expect("an answer");
-        let mutation = Mutation::Put { value: "short".into(), ttl: Some(Ttl::from_seconds(1).expect("a time to live")) };
-        store.write(Arc::new(WriteBatch::one(Item { key: key("brief"), mutation, condition: None }, None))).await.expect("an answer");
+        let mutation = Mutation::Put {
+            value: "short".into(),
+            ttl: Some(Ttl::from_seconds(1).expect("a time to live")),
+        };
+        store
+            .write(Arc::new(WriteBatch::one(
+                Item { key: key("brief"), mutation, condition: None },
+                None,
+            )))
+            .await
+            .expect("an answer");
         let set = |value: &str| {
-            postgres.sql("postgres", &format!("ALTER SYSTEM SET default_transaction_read_only = {value}")).expect("a setting");
+            postgres
+                .sql(
+                    "postgres",
+                    &format!("ALTER SYSTEM SET default_transaction_read_only = {value}"),
+                )
+                .expect("a setting");
             postgres.sql("postgres", "SELECT pg_reload_conf()").expect("an answer");
             // The reload is asynchronous: the postmaster sends SIGHUP to its backends before a new connection sees the value.
-            let is_set = || Ok(postgres.sql("postgres", "SHOW default_transaction_read_only")?.trim() == value);
+            let is_set = || {
+                Ok(postgres.sql("postgres", "SHOW default_transaction_read_only")?.trim() == value)
+            };
             wait_until("the reload", DEADLINE, is_set).expect("the setting is in force");
         };
         set("on");
         becomes(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
-        assert!(store.status().problem.is_some_and(|problem| problem.contains("default_transaction_read_only")));
+        assert!(
+            store
+                .status()
+                .problem
+                .is_some_and(|problem| problem.contains("default_transaction_read_only"))
+        );
         for store in [store, open(&url).await] {
             assert_eq!(value(&*store, "k").await.expect("a read").as_deref(), Some("v"));
             let expired = timeout(DEADLINE, async {
@@ -111,7 +139,8 @@ fn a_read_only_primary_serves_reads_and_refuses_writes_as_not_applied() {
 /// A server that takes connections and says nothing, and how many it took.
 async fn mute() -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let (port, taken) = (listener.local_addr().expect("an address").port(), Arc::new(AtomicUsize::new(0)));
+    let (port, taken) =
+        (listener.local_addr().expect("an address").port(), Arc::new(AtomicUsize::new(0)));
     let count = Arc::clone(&taken);
     tokio::spawn(async move {
         let mut kept = Vec::new();
@@ -130,10 +159,17 @@ fn a_host_that_hangs_does_not_hide_the_next() {
         let url = postgres.database().expect("a database");
         let name = url.rsplit('/').next().expect("a name");
         let (hung, taken) = mute().await;
-        let hosts = format!("postgres://postgres@127.0.0.1:{hung},127.0.0.1:{}/{name}?connect_timeout=1", postgres.port());
+        let hosts = format!(
+            "postgres://postgres@127.0.0.1:{hung},127.0.0.1:{}/{name}?connect_timeout=1",
+            postgres.port()
+        );
         let store = open(&hosts).await;
         store.write(put("k", "v")).await.expect("an answer");
-        assert_eq!(taken.load(Ordering::SeqCst), 1, "the host that answered is asked first from then on");
+        assert_eq!(
+            taken.load(Ordering::SeqCst),
+            1,
+            "the host that answered is asked first from then on"
+        );
         let answers = join_all((0..8).map(|_| store.probe())).await;
         assert!(answers.iter().all(Result::is_ok), "{answers:?}");
         assert_eq!(taken.load(Ordering::SeqCst), 1, "new connections begin with it too");
@@ -146,13 +182,23 @@ fn a_database_of_another_encoding_is_refused_and_what_its_defaults_say_is_not_ke
         let postgres = cluster().await;
         let make = "CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0";
         postgres.sql("postgres", make).expect("a database");
-        let refused = open_postgres(PostgresConfig::from_url(&postgres.url("latin")).expect("a URL")).await.err();
-        assert!(matches!(&refused, Some(OpenError::Database(reason)) if reason.contains("LATIN1")), "{refused:?}");
+        let refused =
+            open_postgres(PostgresConfig::from_url(&postgres.url("latin")).expect("a URL"))
+                .await
+                .err();
+        assert!(
+            matches!(&refused, Some(OpenError::Database(reason)) if reason.contains("LATIN1")),
+            "{refused:?}"
+        );
 
         let url = postgres.database().expect("a database");
         let name = url.rsplit('/').next().expect("a name");
-        for setting in ["default_transaction_isolation = serializable", "client_min_messages = error"] {
-            postgres.sql("postgres", &format!("ALTER DATABASE {name} SET {setting}")).expect("a setting");
+        for setting in
+            ["default_transaction_isolation = serializable", "client_min_messages = error"]
+        {
+            postgres
+                .sql("postgres", &format!("ALTER DATABASE {name} SET {setting}"))
+                .expect("a setting");
         }
         let store = open(&url).await;
         // As many as meet each other: reads of serializable transactions fail now and then.
@@ -160,7 +206,11 @@ fn a_database_of_another_encoding_is_refused_and_what_its_defaults_say_is_not_ke
             let store = &store;
             async move {
                 let name = format!("k{}", number % 7);
-                if number % 2 == 0 { store.write(put(&name, "1")).await.map(drop) } else { value(&**store, &name).await.map(drop) }
+                if number % 2 == 0 {
+                    store.write(put(&name, "1")).await.map(drop)
+                } else {
+                    value(&**store, &name).await.map(drop)
+                }
             }
         });
         for answer in join_all(mixed).await {

@@ -32,8 +32,10 @@ async fn until_there_is(what: &str, session: &Client, sql: &str) {
 }
 
 /// The tables as the version before the last migration left them.
-const TAKE_BACK: &str = "ALTER TABLE kv DROP COLUMN media_type; DELETE FROM refinery_schema_history WHERE version = 3";
-const OURS: &str = "FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'kvstore'";
+const TAKE_BACK: &str =
+    "ALTER TABLE kv DROP COLUMN media_type; DELETE FROM refinery_schema_history WHERE version = 3";
+const OURS: &str =
+    "FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'kvstore'";
 
 /// All reads stood still until the dump was done, and each attempt to connect left a session behind.
 #[test]
@@ -48,19 +50,27 @@ fn readers_get_on_while_a_change_of_the_tables_waits_for_a_dump() {
         let mut config = PostgresConfig::from_url(&url).expect("a URL");
         (config.connections, config.reclaim_every) = (4, None);
         let opening = tokio::spawn(open_postgres(config));
-        let waits = format!("SELECT count(*) {OURS} AND wait_event_type = 'Lock' AND query LIKE '%ADD COLUMN%'");
+        let waits = format!(
+            "SELECT count(*) {OURS} AND wait_event_type = 'Lock' AND query LIKE '%ADD COLUMN%'"
+        );
         // As long as the sessions of other nodes wait for a table.
         reader.batch_execute("SET lock_timeout = 1000").await.expect("a limit");
         for round in 0..2 {
             until_there_is("the change waits for the dump", &reader, &waits).await;
-            assert!(reader.query_one("SELECT count(*) FROM kv", &[]).await.is_ok(), "a read beside a change that waits, round {round}");
+            assert!(
+                reader.query_one("SELECT count(*) FROM kv", &[]).await.is_ok(),
+                "a read beside a change that waits, round {round}"
+            );
         }
         let store = opening.await.expect("a task").expect("a store that waits for its database");
         let refused = store.write(put("k", "1")).await.expect_err("the tables are not changed yet");
         assert!(refused.to_string().contains("pg_dump"), "{refused}");
         dump.batch_execute("COMMIT").await.expect("the end of the dump");
         store.write(put("k", "1")).await.expect("a write, once the dump is done");
-        assert!(count(&reader, &format!("SELECT count(*) {OURS}")).await <= 4, "sessions were left behind");
+        assert!(
+            count(&reader, &format!("SELECT count(*) {OURS}")).await <= 4,
+            "sessions were left behind"
+        );
     });
 }
 
@@ -72,12 +82,27 @@ fn a_connection_that_was_given_up_while_it_was_made_leaves_no_session_behind() {
         let url = postgres.database().expect("a database");
         open(&url).await.shutdown().await.expect("tables");
         let (holder, watcher) = (session(&url).await, session(&url).await);
-        until_there_is("the first node is gone", &watcher, &format!("SELECT (count(*) = 0)::int::bigint {OURS}")).await;
+        until_there_is(
+            "the first node is gone",
+            &watcher,
+            &format!("SELECT (count(*) = 0)::int::bigint {OURS}"),
+        )
+        .await;
         holder.batch_execute("BEGIN; LOCK TABLE refinery_schema_history").await.expect("a lock");
         let opening = tokio::spawn(open_postgres(PostgresConfig::from_url(&url).expect("a URL")));
-        until_there_is("a node waits", &watcher, &format!("SELECT count(*) {OURS} AND wait_event_type = 'Lock'")).await;
+        until_there_is(
+            "a node waits",
+            &watcher,
+            &format!("SELECT count(*) {OURS} AND wait_event_type = 'Lock'"),
+        )
+        .await;
         opening.abort();
-        until_there_is("its session is gone", &watcher, &format!("SELECT (count(*) = 0)::int::bigint {OURS}")).await;
+        until_there_is(
+            "its session is gone",
+            &watcher,
+            &format!("SELECT (count(*) = 0)::int::bigint {OURS}"),
+        )
+        .await;
     });
 }
 
@@ -87,7 +112,10 @@ fn a_migration_leaves_no_lock_behind_at_a_pooler() {
     run(async {
         let postgres = cluster().await;
         let port = postgres.port();
-        let pooler = spawn_blocking(move || PgBouncer::start(port, PoolMode::Transaction, 5)).await.expect("a task").expect("a pooler");
+        let pooler = spawn_blocking(move || PgBouncer::start(port, PoolMode::Transaction, 5))
+            .await
+            .expect("a task")
+            .expect("a pooler");
         // Sessions take turns: with one of these numbers the last transaction of a migration does not meet the session of the first.
         for sessions in [4, 5] {
             let direct = postgres.database().expect("a database");
@@ -103,7 +131,11 @@ fn a_migration_leaves_no_lock_behind_at_a_pooler() {
             assert!(migrated.expect("the tables") > 0);
             let locks = "SELECT count(*) FROM pg_locks JOIN pg_database ON pg_database.oid = database \
                 WHERE locktype = 'advisory' AND datname = current_database()";
-            assert_eq!(count(&session(&direct).await, locks).await, 0, "locks left behind at one of {sessions} sessions");
+            assert_eq!(
+                count(&session(&direct).await, locks).await,
+                0,
+                "locks left behind at one of {sessions} sessions"
+            );
         }
     });
 }
@@ -113,7 +145,12 @@ fn a_migration_leaves_no_lock_behind_at_a_pooler() {
 fn a_restore_interrupts_an_autovacuum() {
     run(async {
         let settings = vec![("autovacuum_naptime".into(), "1s".into())];
-        let start = move || Arc::new(Postgres::start(PostgresOptions { settings, ..PostgresOptions::default() }).expect("a cluster"));
+        let start = move || {
+            Arc::new(
+                Postgres::start(PostgresOptions { settings, ..PostgresOptions::default() })
+                    .expect("a cluster"),
+            )
+        };
         let postgres = spawn_blocking(start).await.expect("a task");
         let url = postgres.database().expect("a database");
         let store = open(&url).await;
@@ -124,11 +161,25 @@ fn a_restore_interrupts_an_autovacuum() {
             INSERT INTO kv SELECT 'old-' || n, repeat('x', 1000)::bytea, 1000, 1, n, 0, 1, 1 FROM generate_series(1, 5000) AS n; \
             SELECT setval('kv_revision', 5000); UPDATE kv SET version = 2";
         watcher.batch_execute(slow).await.expect("a table with much to clean up");
-        until_there_is("an autovacuum", &watcher, "SELECT count(*) FROM pg_stat_progress_vacuum WHERE relid = 'kv'::regclass").await;
+        until_there_is(
+            "an autovacuum",
+            &watcher,
+            "SELECT count(*) FROM pg_stat_progress_vacuum WHERE relid = 'kv'::regclass",
+        )
+        .await;
         let at = Timestamp::from_micros(1);
-        let header = Header { version: 1, revision: Revision(1), created_at: at, updated_at: at, expires_at: None, value_len: 0 };
+        let header = Header {
+            version: 1,
+            revision: Revision(1),
+            created_at: at,
+            updated_at: at,
+            expires_at: None,
+            value_len: 0,
+        };
         let item = RestoreItem::new(key("restored"), header, "value".into()).expect("an item");
-        let restored = store.restore(Arc::new(RestoreBatch::new(Revision(5000), vec![item]).expect("a batch"))).await;
+        let restored = store
+            .restore(Arc::new(RestoreBatch::new(Revision(5000), vec![item]).expect("a batch")))
+            .await;
         assert!(matches!(restored, Ok(RestoreOutcome::Restored { .. })), "{restored:?}");
     });
 }

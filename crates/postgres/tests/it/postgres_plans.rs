@@ -21,7 +21,10 @@ fn a_page_of_a_table_that_was_not_analysed_reads_its_own_rows_alone() {
         // What a session has read is counted once it has ended.
         let is_quiet = async || {
             let waited = timeout(DEADLINE, async {
-                while sql("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()") != "1" {
+                while sql(
+                    "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()",
+                ) != "1"
+                {
                     kvstore_testkit::pause().await;
                 }
             });
@@ -29,21 +32,34 @@ fn a_page_of_a_table_that_was_not_analysed_reads_its_own_rows_alone() {
         };
         let store = open(&url).await;
         sql("ALTER TABLE kv SET (autovacuum_enabled = off)");
-        let item =
-            |number| Item { key: key(&format!("{number:05}")), mutation: Mutation::Put { value: "1".into(), ttl: None }, condition: None };
+        let item = |number| Item {
+            key: key(&format!("{number:05}")),
+            mutation: Mutation::Put { value: "1".into(), ttl: None },
+            condition: None,
+        };
         let batch = WriteBatch::new((0..ENTRIES).map(item).collect(), None).expect("a batch");
         assert!(matches!(store.write(Arc::new(batch)).await, Ok(Outcome::Applied(_))));
         store.shutdown().await.expect("an end");
         drop(store);
         is_quiet().await;
-        let read_so_far =
-            || sql("SELECT idx_tup_read FROM pg_stat_user_indexes WHERE indexrelname = 'kv_pkey'").parse::<usize>().expect("a number");
+        let read_so_far = || {
+            sql("SELECT idx_tup_read FROM pg_stat_user_indexes WHERE indexrelname = 'kv_pkey'")
+                .parse::<usize>()
+                .expect("a number")
+        };
         let before = read_so_far();
 
         let store = open(&url).await;
         let page = async |range, reverse, after: Option<&str>| {
-            let query = RangeQuery { limit: PAGE, reverse, after: after.map(key), ..RangeQuery::of(range) };
-            store.read_range(&query, Consistency::Linearizable).await.expect("a page").value.entries.len()
+            let query =
+                RangeQuery { limit: PAGE, reverse, after: after.map(key), ..RangeQuery::of(range) };
+            store
+                .read_range(&query, Consistency::Linearizable)
+                .await
+                .expect("a page")
+                .value
+                .entries
+                .len()
         };
         let read = [
             page(KeyRange::all(), false, None).await,
@@ -57,6 +73,9 @@ fn a_page_of_a_table_that_was_not_analysed_reads_its_own_rows_alone() {
         drop(store);
         is_quiet().await;
         let read = read_so_far() - before;
-        assert!((needed..needed + 100).contains(&read), "{read} rows of {ENTRIES} were read for pages of {needed}");
+        assert!(
+            (needed..needed + 100).contains(&read),
+            "{read} rows of {ENTRIES} were read for pages of {needed}"
+        );
     });
 }

@@ -11,13 +11,17 @@ use kvstore_conformance::START;
 use kvstore_postgres::{Pooling, PostgresConfig, open_postgres_at};
 use kvstore_storage::{ManualClock, RefusalClass, StoreError};
 use kvstore_testkit::Postgres;
-use kvstore_types::{Consistency, Item, KeyRange, Mutation, Outcome, Projection, RangeQuery, Ttl, WriteBatch};
+use kvstore_types::{
+    Consistency, Item, KeyRange, Mutation, Outcome, Projection, RangeQuery, Ttl, WriteBatch,
+};
 use tokio::time::timeout;
 use tokio_postgres::NoTls;
 
 use crate::{
     postgres::{LOOK_DISTRIBUTED, pooler},
-    postgres_failures::{DEADLINE, FORWARD, HELD, HOLD, MARK, cluster, key, open, proxy, put, run, value},
+    postgres_failures::{
+        DEADLINE, FORWARD, HELD, HOLD, MARK, cluster, key, open, proxy, put, run, value,
+    },
 };
 
 /// A database of its own on the shared cluster: its URL and its name.
@@ -62,7 +66,11 @@ fn a_write_that_always_comes_too_late_holds_its_row() {
         assert!(matches!(outcome, Ok(Outcome::Applied(_))), "{outcome:?}");
         assert_eq!(value(&*store, "hot").await.expect("a read").as_deref(), Some("2"));
         let races = "SELECT (SELECT last_value FROM won) || ' ' || (SELECT last_value || ' ' || is_called FROM kept_out)";
-        assert_eq!(postgres.sql(&name, races).expect("an answer"), "3 1 true", "races that the other session won, and did not");
+        assert_eq!(
+            postgres.sql(&name, races).expect("an answer"),
+            "3 1 true",
+            "races that the other session won, and did not"
+        );
     });
 }
 
@@ -76,19 +84,29 @@ fn a_held_row_keeps_a_read_through_a_pooler_no_longer_than_its_limit() {
         let clock = Arc::new(ManualClock::at(START));
         let store = open_postgres_at(config, clock.clone()).await.expect("a store");
         let ttl = Ttl::from_seconds(1).ok();
-        let item = Item { key: key("due"), mutation: Mutation::Put { value: "1".into(), ttl }, condition: None };
+        let item = Item {
+            key: key("due"),
+            mutation: Mutation::Put { value: "1".into(), ttl },
+            condition: None,
+        };
         store.write(Arc::new(WriteBatch::one(item, None))).await.expect("an answer");
         clock.set(START.plus_seconds(2));
         let (holder, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
         tokio::spawn(connection);
-        holder.batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due' FOR UPDATE").await.expect("a held row");
+        holder
+            .batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due' FOR UPDATE")
+            .await
+            .expect("a held row");
         // Whoever just cancels it after the longest wait says that the database did not answer.
         let error = value(&*store, "due").await.expect_err("the row is held");
         assert!(
             matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
             "a read of a held row got {error}"
         );
-        let error = store.read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable).await.expect_err("the row is held");
+        let error = store
+            .read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable)
+            .await
+            .expect_err("the row is held");
         assert!(
             matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
             "a page with a held row got {error}"
@@ -111,16 +129,28 @@ fn a_page_without_a_common_snapshot_is_read_again_where_it_met_a_sweeper() {
         let store = open_postgres_at(config, clock.clone()).await.expect("a store");
         let item = |number| {
             let ttl = Ttl::from_seconds(1).ok();
-            Item { key: key(&format!("due-{number:02}")), mutation: Mutation::Put { value: "1".into(), ttl }, condition: None }
+            Item {
+                key: key(&format!("due-{number:02}")),
+                mutation: Mutation::Put { value: "1".into(), ttl },
+                condition: None,
+            }
         };
-        store.write(Arc::new(WriteBatch::new((0..20).map(item).collect(), None).expect("a batch"))).await.expect("an answer");
+        store
+            .write(Arc::new(WriteBatch::new((0..20).map(item).collect(), None).expect("a batch")))
+            .await
+            .expect("an answer");
         clock.set(START.plus_seconds(2));
         let (sweeper, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
         tokio::spawn(connection);
-        sweeper.batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due-19' FOR UPDATE").await.expect("a held row");
+        sweeper
+            .batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due-19' FOR UPDATE")
+            .await
+            .expect("a held row");
         let reading = tokio::spawn({
             let store = Arc::clone(&store);
-            async move { store.read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable).await }
+            async move {
+                store.read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable).await
+            }
         });
         until_one_waits(&postgres, &name).await;
         // One of both is told of a deadlock.
@@ -150,7 +180,11 @@ fn a_page_without_a_common_snapshot_reads_what_changed_anew() {
         mode.store(HOLD, Ordering::SeqCst);
         let scanning = tokio::spawn({
             let proxied = Arc::clone(&proxied);
-            async move { proxied.read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable).await }
+            async move {
+                proxied
+                    .read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable)
+                    .await
+            }
         });
         let is_held = async {
             while mode.load(Ordering::SeqCst) != HELD {
@@ -167,15 +201,26 @@ fn a_page_without_a_common_snapshot_reads_what_changed_anew() {
         let (mut entries, mut next) = (page.entries, page.next);
         while let Some(after) = next {
             let rest = RangeQuery { after: Some(after), ..RangeQuery::of(KeyRange::all()) };
-            let page = proxied.read_range(&rest, Consistency::Linearizable).await.expect("a page").value;
+            let page =
+                proxied.read_range(&rest, Consistency::Linearizable).await.expect("a page").value;
             entries.extend(page.entries);
             next = page.next;
         }
-        let found: Vec<_> = entries.iter().map(|entry| (entry.key.as_str(), entry.header.version, entry.value.clone())).collect();
+        let found: Vec<_> = entries
+            .iter()
+            .map(|entry| (entry.key.as_str(), entry.header.version, entry.value.clone()))
+            .collect();
         let (a, b) = (Some(Bytes::from(large("a"))), Some(Bytes::from(large("b"))));
         let expected = [(MARK, 2, b), ("first", 1, a.clone()), ("last", 1, a)];
-        assert!(found == expected, "versions {:?}", found.iter().map(|(name, version, _)| (name, version)).collect::<Vec<_>>());
-        let again = direct.read(&key(MARK), Projection::Full, Consistency::Linearizable).await.expect("a read");
+        assert!(
+            found == expected,
+            "versions {:?}",
+            found.iter().map(|(name, version, _)| (name, version)).collect::<Vec<_>>()
+        );
+        let again = direct
+            .read(&key(MARK), Projection::Full, Consistency::Linearizable)
+            .await
+            .expect("a read");
         assert_eq!(entries.first(), again.as_ref(), "the entry that changed is whole");
     });
 }
@@ -189,25 +234,50 @@ fn a_page_ends_before_an_expired_key_that_was_written_meanwhile() {
         let mut config = PostgresConfig::from_url(&url).expect("a URL");
         config.reclaim_every = None;
         let store = open_postgres_at(config, clock.clone()).await.expect("a store");
-        let item = |(name, ttl)| Item { key: key(name), mutation: Mutation::Put { value: "1".into(), ttl }, condition: None };
+        let item = |(name, ttl)| Item {
+            key: key(name),
+            mutation: Mutation::Put { value: "1".into(), ttl },
+            condition: None,
+        };
         let ttl = Ttl::from_seconds(1).ok();
-        let items = [("a", None), ("b", ttl), ("c", ttl), ("d", None), ("e", ttl), ("f", None)].map(item).to_vec();
-        store.write(Arc::new(WriteBatch::new(items, None).expect("a batch"))).await.expect("an answer");
+        let items = [("a", None), ("b", ttl), ("c", ttl), ("d", None), ("e", ttl), ("f", None)]
+            .map(item)
+            .to_vec();
+        store
+            .write(Arc::new(WriteBatch::new(items, None).expect("a batch")))
+            .await
+            .expect("an answer");
         clock.set(START.plus_seconds(2));
         let (writer, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
         tokio::spawn(connection);
-        for (reverse, changed, held, next) in [(false, "c", vec!["a"], "b"), (true, "e", vec!["f"], "f"), (false, "e", vec!["a", "d"], "d")]
-        {
-            let write = format!("BEGIN; UPDATE kv SET revision = nextval('kv_revision') WHERE key = '{changed}'");
+        for (reverse, changed, held, next) in [
+            (false, "c", vec!["a"], "b"),
+            (true, "e", vec!["f"], "f"),
+            (false, "e", vec!["a", "d"], "d"),
+        ] {
+            let write = format!(
+                "BEGIN; UPDATE kv SET revision = nextval('kv_revision') WHERE key = '{changed}'"
+            );
             writer.batch_execute(&write).await.expect("a held row");
             let reading = tokio::spawn({
                 let store = Arc::clone(&store);
-                async move { store.read_range(&RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) }, Consistency::Linearizable).await }
+                async move {
+                    store
+                        .read_range(
+                            &RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) },
+                            Consistency::Linearizable,
+                        )
+                        .await
+                }
             });
             until_one_waits(&postgres, &name).await;
             writer.batch_execute("COMMIT").await.expect("an end");
             let page = reading.await.expect("a task").expect("a page").value;
-            assert_eq!(page.entries.iter().map(|entry| entry.key.as_str()).collect::<Vec<_>>(), held, "before {changed}");
+            assert_eq!(
+                page.entries.iter().map(|entry| entry.key.as_str()).collect::<Vec<_>>(),
+                held,
+                "before {changed}"
+            );
             assert_eq!(page.next.as_ref().map(|key| key.as_str()), Some(next), "before {changed}");
         }
     });
@@ -228,13 +298,21 @@ fn a_page_ends_before_expired_keys_of_which_one_is_held() {
                 let mutation = Mutation::Put { value: "1".into(), ttl };
                 Item { key: key(&format!("due-{thousand}{number:03}")), mutation, condition: None }
             };
-            store.write(Arc::new(WriteBatch::new((0..1_000).map(item).collect(), None).expect("a batch"))).await.expect("an answer");
+            store
+                .write(Arc::new(
+                    WriteBatch::new((0..1_000).map(item).collect(), None).expect("a batch"),
+                ))
+                .await
+                .expect("an answer");
         }
         store.write(put("zone", "1")).await.expect("an answer");
         clock.set(START.plus_seconds(2));
         let (holder, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
         tokio::spawn(connection);
-        holder.batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due-2500' FOR UPDATE").await.expect("a held row");
+        holder
+            .batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due-2500' FOR UPDATE")
+            .await
+            .expect("a held row");
         let page = |reverse| {
             let scan = RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) };
             let store = Arc::clone(&store);
@@ -242,8 +320,15 @@ fn a_page_ends_before_expired_keys_of_which_one_is_held() {
         };
         let before = page(false).await.expect("a page").value;
         assert!(before.entries.is_empty(), "{before:?}");
-        assert_eq!(before.next.as_ref().map(|key| key.as_str()), Some("due-1999"), "the last that was confirmed");
+        assert_eq!(
+            before.next.as_ref().map(|key| key.as_str()),
+            Some("due-1999"),
+            "the last that was confirmed"
+        );
         let error = page(true).await.expect_err("it is among the first that must be confirmed");
-        assert!(matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded), "{error}");
+        assert!(
+            matches!(&error, StoreError::Refused(refusal) if refusal.class == RefusalClass::Overloaded),
+            "{error}"
+        );
     });
 }

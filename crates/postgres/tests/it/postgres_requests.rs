@@ -11,14 +11,22 @@ use crate::postgres_failures::cluster;
 const RECORDS: usize = 40;
 const DEADLINE: Duration = Duration::from_secs(60);
 
-async fn open(url: &str, reclaim_every: Option<Duration>, idempotency_bytes: u64) -> Arc<dyn Store> {
+async fn open(
+    url: &str,
+    reclaim_every: Option<Duration>,
+    idempotency_bytes: u64,
+) -> Arc<dyn Store> {
     let mut config = PostgresConfig::from_url(url).expect("a URL");
     (config.reclaim_every, config.idempotency_bytes) = (reclaim_every, idempotency_bytes);
     open_postgres(config).await.expect("a store")
 }
 
 async fn is_replayed(store: &dyn Store, number: usize) -> bool {
-    let item = Item { key: Key::new("key").expect("a key"), mutation: Mutation::Put { value: "x".into(), ttl: None }, condition: None };
+    let item = Item {
+        key: Key::new("key").expect("a key"),
+        mutation: Mutation::Put { value: "x".into(), ttl: None },
+        condition: None,
+    };
     let key = IdempotencyKey::new(&format!("request-{number:04}")).expect("an idempotency key");
     let outcome = store.write(Arc::new(WriteBatch::one(item, Some(key)))).await.expect("an answer");
     assert!(matches!(outcome, Outcome::Applied(_)), "write {number} got {outcome:?}");
@@ -29,8 +37,16 @@ async fn is_replayed(store: &dyn Store, number: usize) -> bool {
 async fn the_oldest_idempotency_records_go_where_they_are_too_many() {
     let postgres = cluster().await;
     let url = postgres.database().expect("a database");
-    let database = url.rsplit('/').next().and_then(|rest| rest.split('?').next()).expect("a name").to_owned();
-    let count = || postgres.sql(&database, "SELECT count(*) FROM kv_requests").expect("a count").trim().parse::<usize>().expect("a number");
+    let database =
+        url.rsplit('/').next().and_then(|rest| rest.split('?').next()).expect("a name").to_owned();
+    let count = || {
+        postgres
+            .sql(&database, "SELECT count(*) FROM kv_requests")
+            .expect("a count")
+            .trim()
+            .parse::<usize>()
+            .expect("a number")
+    };
 
     let store = open(&url, None, u64::MAX >> 1).await;
     for number in 0..RECORDS {

@@ -32,7 +32,8 @@ fn a_sequence_that_lags_behind_the_entries_refuses_no_write_and_gives_no_revisio
         let pooler = spawn_blocking(pooler).await.expect("a task").expect("a pooler");
         let mut pooled = PostgresConfig::from_url(&pooler.url(name_of(&url))).expect("a URL");
         pooled.pooling = Pooling::Transaction;
-        let nodes = [open(&url).await, open(&url).await, open_postgres(pooled).await.expect("a store")];
+        let nodes =
+            [open(&url).await, open(&url).await, open_postgres(pooled).await.expect("a store")];
         let keys: Vec<_> = (0..30).map(|number| format!("key-{number}")).collect();
         for name in &keys {
             write(&*nodes[0], name).await;
@@ -40,10 +41,15 @@ fn a_sequence_that_lags_behind_the_entries_refuses_no_write_and_gives_no_revisio
         // As logical replication leaves it: entries of different ages, and a sequence that nobody used.
         let lag = "UPDATE kv SET revision = revision * 1000000; ALTER SEQUENCE kv_revision RESTART";
         postgres.sql(name_of(&url), lag).expect("a lagging sequence");
-        let writes = keys.iter().flat_map(|name| nodes.iter().map(move |node| write(&**node, name)));
+        let writes =
+            keys.iter().flat_map(|name| nodes.iter().map(move |node| write(&**node, name)));
         let revisions = futures_util::future::join_all(writes).await;
         assert!(revisions.iter().all(|revision| *revision > 1_000_000), "{revisions:?}");
-        assert_eq!(revisions.iter().collect::<HashSet<_>>().len(), revisions.len(), "a revision was given twice: {revisions:?}");
+        assert_eq!(
+            revisions.iter().collect::<HashSet<_>>().len(),
+            revisions.len(),
+            "a revision was given twice: {revisions:?}"
+        );
     });
 }
 
@@ -55,7 +61,9 @@ fn revisions_go_on_after_entries_that_were_copied_without_the_other_tables() {
         let url = postgres.database().expect("a database");
         let before = write(&*open(&url).await, "k").await;
         // As `pg_dump -t kv` leaves it, or COPY into new tables.
-        postgres.sql(name_of(&url), "DELETE FROM kv_meta; ALTER SEQUENCE kv_revision RESTART").expect("the entries alone");
+        postgres
+            .sql(name_of(&url), "DELETE FROM kv_meta; ALTER SEQUENCE kv_revision RESTART")
+            .expect("the entries alone");
         let after = write(&*open(&url).await, "another").await;
         assert!(after > before, "{after} after {before}");
     });
@@ -78,7 +86,13 @@ fn succeeds(command: &mut Command) {
 }
 
 fn restore(postgres: &Postgres, dump: &std::path::Path, database: &str) {
-    succeeds(postgres.tool("psql").expect("psql").args(["-q", "-v", "ON_ERROR_STOP=1", "-d", database, "-f"]).arg(dump));
+    succeeds(
+        postgres
+            .tool("psql")
+            .expect("psql")
+            .args(["-q", "-v", "ON_ERROR_STOP=1", "-d", database, "-f"])
+            .arg(dump),
+    );
 }
 
 /// The next write got the ETag of one that was lost, and `If-Match` with the old one overwrote it.
@@ -86,11 +100,19 @@ fn restore(postgres: &Postgres, dump: &std::path::Path, database: &str) {
 fn no_revision_is_given_again_after_a_restore() {
     run(async {
         let postgres = cluster().await;
-        let (url, other) = (postgres.database().expect("a database"), postgres.database().expect("another"));
+        let (url, other) =
+            (postgres.database().expect("a database"), postgres.database().expect("another"));
         let node = open(&url).await;
         write(&*node, "k").await;
         let dump = tempfile::NamedTempFile::new().expect("a file");
-        succeeds(postgres.tool("pg_dump").expect("pg_dump").args(["--clean", "--if-exists", "-f"]).arg(dump.path()).arg(name_of(&url)));
+        succeeds(
+            postgres
+                .tool("pg_dump")
+                .expect("pg_dump")
+                .args(["--clean", "--if-exists", "-f"])
+                .arg(dump.path())
+                .arg(name_of(&url)),
+        );
         let lost = write(&*node, "k").await;
         restore(&postgres, dump.path(), name_of(&other));
         let elsewhere = write(&*open(&other).await, "k").await;
@@ -114,7 +136,11 @@ fn no_revision_is_given_again_after_a_restore() {
 #[test]
 fn no_revision_is_given_again_by_a_server_that_takes_over_without_the_last_writes() {
     run(async {
-        let postgres = spawn_blocking(|| Arc::new(Postgres::start(PostgresOptions::default()).expect("a cluster"))).await.expect("a task");
+        let postgres = spawn_blocking(|| {
+            Arc::new(Postgres::start(PostgresOptions::default()).expect("a cluster"))
+        })
+        .await
+        .expect("a task");
         let url = postgres.database().expect("a database");
         write(&*open(&url).await, "k").await;
         let original = Arc::clone(&postgres);

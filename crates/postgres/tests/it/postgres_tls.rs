@@ -8,9 +8,14 @@ use kvstore_testkit::{Authority, Issued, Postgres, PostgresOptions};
 use crate::postgres_failures::run;
 
 async fn cluster(certificate: Issued, settings: &[(&str, &str)]) -> Postgres {
-    let settings = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    let options = PostgresOptions { certificate: Some(certificate), settings, ..PostgresOptions::default() };
-    tokio::task::spawn_blocking(|| Postgres::start(options)).await.expect("a task").expect("a cluster")
+    let settings =
+        settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let options =
+        PostgresOptions { certificate: Some(certificate), settings, ..PostgresOptions::default() };
+    tokio::task::spawn_blocking(|| Postgres::start(options))
+        .await
+        .expect("a task")
+        .expect("a cluster")
 }
 
 /// Connects and makes the tables.
@@ -29,8 +34,30 @@ fn of_the_manual() -> Issued {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name).display().to_string();
     let (request, key, certificate) = (path("server.csr"), path("server.key"), path("server.crt"));
-    openssl(&["req", "-new", "-nodes", "-text", "-out", &request, "-keyout", &key, "-subj", "/CN=localhost"]);
-    openssl(&["x509", "-req", "-in", &request, "-days", "30", "-signkey", &key, "-out", &certificate]);
+    openssl(&[
+        "req",
+        "-new",
+        "-nodes",
+        "-text",
+        "-out",
+        &request,
+        "-keyout",
+        &key,
+        "-subj",
+        "/CN=localhost",
+    ]);
+    openssl(&[
+        "x509",
+        "-req",
+        "-in",
+        &request,
+        "-days",
+        "30",
+        "-signkey",
+        &key,
+        "-out",
+        &certificate,
+    ]);
     let read = |path: &str| fs::read_to_string(path).expect("a file");
     Issued { certificate: read(&certificate), key: read(&key) }
 }
@@ -40,10 +67,16 @@ fn a_url_that_requires_channel_binding_connects() {
     run(async {
         let authority = Authority::new().expect("an authority");
         let postgres = cluster(authority.issue(&["localhost"]).expect("a certificate"), &[]).await;
-        postgres.sql("postgres", "CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'secret'").expect("a role");
-        let url = |query: &str| format!("postgres://guarded:secret@localhost:{}/postgres?{query}", postgres.port());
+        postgres
+            .sql("postgres", "CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'secret'")
+            .expect("a role");
+        let url = |query: &str| {
+            format!("postgres://guarded:secret@localhost:{}/postgres?{query}", postgres.port())
+        };
         migrate(&url("sslmode=require&channel_binding=require")).await.expect("a connection");
-        let refused = migrate(&url("sslmode=disable&channel_binding=require")).await.expect_err("there is nothing to bind to");
+        let refused = migrate(&url("sslmode=disable&channel_binding=require"))
+            .await
+            .expect_err("there is nothing to bind to");
         assert!(refused.contains("channel binding"), "{refused}");
     });
 }
@@ -58,20 +91,30 @@ fn modes_that_check_no_certificate_take_one_of_version_1() {
             // Plain text has no rule, so what connects has TLS.
             let rules = "local all all trust\nhostssl all guarded 127.0.0.1/32 scram-sha-256\nhostssl all all 127.0.0.1/32 trust\n";
             fs::write(postgres.socket_dir().join("data/pg_hba.conf"), rules).expect("the rules");
-            postgres.sql("postgres", "CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'secret'").expect("a role");
+            postgres
+                .sql("postgres", "CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'secret'")
+                .expect("a role");
             postgres.sql("postgres", "SELECT pg_reload_conf()").expect("an answer");
-            let url = |query: &str| format!("postgres://postgres@localhost:{}/postgres?{query}", postgres.port());
+            let url = |query: &str| {
+                format!("postgres://postgres@localhost:{}/postgres?{query}", postgres.port())
+            };
             while migrate(&url("sslmode=disable")).await.is_ok() {
                 kvstore_testkit::pause().await;
             }
             for query in ["sslmode=require", "sslmode=prefer", "sslmode=allow", "ssl=true", ""] {
-                migrate(&url(query)).await.unwrap_or_else(|error| panic!("{newest} {query:?}: {error}"));
+                migrate(&url(query))
+                    .await
+                    .unwrap_or_else(|error| panic!("{newest} {query:?}: {error}"));
             }
-            let bound = url("sslmode=require&channel_binding=require").replace("postgres@", "guarded:secret@");
+            let bound = url("sslmode=require&channel_binding=require")
+                .replace("postgres@", "guarded:secret@");
             migrate(&bound).await.expect("its key is checked");
             let file = tempfile::NamedTempFile::new().expect("a file");
             fs::write(file.path(), &issued.certificate).expect("a file");
-            let refused = migrate(&url(&format!("sslmode=verify-ca&sslrootcert={}", file.path().display()))).await.expect_err("a refusal");
+            let refused =
+                migrate(&url(&format!("sslmode=verify-ca&sslrootcert={}", file.path().display())))
+                    .await
+                    .expect_err("a refusal");
             assert!(refused.contains("X.509 version 1"), "{refused}");
         }
     });
@@ -82,7 +125,11 @@ fn a_certificate_without_names_is_told_from_one_for_another_name() {
     run(async {
         let authority = Authority::new().expect("an authority");
         let postgres = cluster(authority.issue(&[]).expect("a certificate"), &[]).await;
-        let url = format!("postgres://postgres@localhost:{}/postgres?sslrootcert={}", postgres.port(), authority.file().display());
+        let url = format!(
+            "postgres://postgres@localhost:{}/postgres?sslrootcert={}",
+            postgres.port(),
+            authority.file().display()
+        );
         let refused = migrate(&url).await.expect_err("a refusal");
         assert!(refused.contains("no subjectAltName"), "{refused}");
     });
@@ -93,16 +140,29 @@ fn a_certificate_without_names_is_told_from_one_for_another_name() {
 fn a_certificate_that_is_its_own_authority_is_taken_where_it_does_not_say_so() {
     run(async {
         let page = include_str!("../../../../docs/operations/postgres.md");
-        let recipe = page.lines().find(|part| part.starts_with("openssl req -x509 -newkey")).expect("the recipe");
-        for (recipe, is_taken) in [(recipe.to_owned(), true), (recipe.replace(" -addext basicConstraints=critical,CA:FALSE", ""), false)] {
+        let recipe = page
+            .lines()
+            .find(|part| part.starts_with("openssl req -x509 -newkey"))
+            .expect("the recipe");
+        for (recipe, is_taken) in [
+            (recipe.to_owned(), true),
+            (recipe.replace(" -addext basicConstraints=critical,CA:FALSE", ""), false),
+        ] {
             let folder = tempfile::tempdir().expect("a folder");
             let path = |name: &str| folder.path().join(name).display().to_string();
             let (key, certificate) = (path("server.key"), path("server.crt"));
-            let recipe = recipe.replace("server.key", &key).replace("server.crt", &certificate).replace("db.example", "localhost");
+            let recipe = recipe
+                .replace("server.key", &key)
+                .replace("server.crt", &certificate)
+                .replace("db.example", "localhost");
             openssl(&recipe.split(' ').skip(1).collect::<Vec<_>>());
             let read = |path: &str| fs::read_to_string(path).expect("a file");
-            let postgres = cluster(Issued { certificate: read(&certificate), key: read(&key) }, &[]).await;
-            let url = format!("postgres://postgres@localhost:{}/postgres?sslrootcert={certificate}", postgres.port());
+            let postgres =
+                cluster(Issued { certificate: read(&certificate), key: read(&key) }, &[]).await;
+            let url = format!(
+                "postgres://postgres@localhost:{}/postgres?sslrootcert={certificate}",
+                postgres.port()
+            );
             let connected = migrate(&url).await;
             if is_taken {
                 connected.expect("the recipe's certificate is taken");

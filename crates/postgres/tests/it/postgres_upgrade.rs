@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use kvstore_storage::Store;
 use kvstore_testkit::Postgres;
-use kvstore_types::{Consistency, Entry, Item, KeyRange, MediaType, Mutation, Projection, RangeQuery, Value, WriteBatch};
+use kvstore_types::{
+    Consistency, Entry, Item, KeyRange, MediaType, Mutation, Projection, RangeQuery, Value,
+    WriteBatch,
+};
 
 use crate::postgres_failures::{cluster, key, open, run};
 
@@ -19,18 +22,30 @@ fn write_as_before(postgres: &Postgres, database: &str, letters: usize) {
 
 async fn put_json(store: &dyn Store, name: &str, text: &str) {
     let value = Value::from_stored(text.to_owned().into(), Some(MediaType::json()));
-    let item = Item { key: key(name), mutation: Mutation::Put { value, ttl: None }, condition: None };
+    let item =
+        Item { key: key(name), mutation: Mutation::Put { value, ttl: None }, condition: None };
     store.write(Arc::new(WriteBatch::one(item, None))).await.expect("an answer");
 }
 
 /// An entry in each way in which it can be read.
 async fn in_every_way(store: &dyn Store, name: &str) -> Vec<(&'static str, Option<Entry>)> {
     let (key, consistency) = (key(name), Consistency::Linearizable);
-    let page = store.read_range(&RangeQuery::of(KeyRange::all()), consistency).await.expect("a page").value;
-    let many = store.read_many(std::slice::from_ref(&key), consistency).await.expect("a read of many").value;
+    let page = store
+        .read_range(&RangeQuery::of(KeyRange::all()), consistency)
+        .await
+        .expect("a page")
+        .value;
+    let many = store
+        .read_many(std::slice::from_ref(&key), consistency)
+        .await
+        .expect("a read of many")
+        .value;
     vec![
         ("a read", store.read(&key, Projection::Full, consistency).await.expect("a read")),
-        ("a read of the header", store.read(&key, Projection::Header, consistency).await.expect("a read")),
+        (
+            "a read of the header",
+            store.read(&key, Projection::Header, consistency).await.expect("a read"),
+        ),
         ("a read of many", many.into_iter().next().flatten()),
         ("a page", page.entries.into_iter().find(|entry| entry.key == key)),
     ]
@@ -50,11 +65,19 @@ fn text_that_an_older_node_wrote_over_json_is_no_json() {
             write_as_before(&postgres, name, letters);
             for (way, entry) in in_every_way(&*store, "k").await {
                 let entry = entry.expect(way);
-                assert_eq!((entry.header.version, entry.media_type), (2, None), "{way}, with {letters} letters");
+                assert_eq!(
+                    (entry.header.version, entry.media_type),
+                    (2, None),
+                    "{way}, with {letters} letters"
+                );
             }
             put_json(&*store, "k", &format!("\"{}\"", "x".repeat(letters))).await;
             for (way, entry) in in_every_way(&*store, "k").await {
-                assert_eq!(entry.expect(way).media_type, Some(MediaType::json()), "{way}, with {letters} letters, written anew");
+                assert_eq!(
+                    entry.expect(way).media_type,
+                    Some(MediaType::json()),
+                    "{way}, with {letters} letters, written anew"
+                );
             }
             postgres.sql(name, "DELETE FROM kv").expect("an empty table");
         }
@@ -62,7 +85,11 @@ fn text_that_an_older_node_wrote_over_json_is_no_json() {
         put_json(&*store, "k", "[1]").await;
         postgres.sql(name, "UPDATE kv SET media_type = 'application/json'").expect("an update");
         for (way, entry) in in_every_way(&*store, "k").await {
-            assert_eq!(entry.expect(way).media_type, Some(MediaType::json()), "{way} of JSON without a mark");
+            assert_eq!(
+                entry.expect(way).media_type,
+                Some(MediaType::json()),
+                "{way} of JSON without a mark"
+            );
         }
     });
 }

@@ -15,7 +15,8 @@ use crate::{
     reply::{Reply, Version},
 };
 
-const WRONG_PASSWORD: Failure = Failure::text("WRONGPASS invalid username-password pair or user is disabled.");
+const WRONG_PASSWORD: Failure =
+    Failure::text("WRONGPASS invalid username-password pair or user is disabled.");
 
 /// The password is a token, and the user is `default` or the token's name.
 fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Result<(), Failure> {
@@ -27,7 +28,8 @@ fn authenticate(context: &mut Context<'_>, user: &[u8], password: &[u8]) -> Resu
         return Err(WRONG_PASSWORD);
     }
     // A server without tokens takes any password, and keeps none.
-    context.settings().token = context.node.service.known_tokens().has_own().then(|| password.into());
+    context.settings().token =
+        context.node.service.known_tokens().has_own().then(|| password.into());
     context.settings().user = caller.name().into();
     Ok(())
 }
@@ -50,13 +52,20 @@ pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
         Some(Some(2)) => Version::Resp2,
         Some(Some(3)) => Version::Resp3,
         Some(Some(_)) => return Err(Failure::text("NOPROTO unsupported protocol version")),
-        Some(None) => return Err(Failure::text("ERR Protocol version is not an integer or out of range")),
+        Some(None) => {
+            return Err(Failure::text("ERR Protocol version is not an integer or out of range"));
+        }
     };
-    let (mut credentials, mut name, mut options) = (None, None, arguments.get(1..).unwrap_or_default());
+    let (mut credentials, mut name, mut options) =
+        (None, None, arguments.get(1..).unwrap_or_default());
     while let [option, rest @ ..] = options {
         match (word(option).as_str(), rest) {
-            ("auth", [user, password, rest @ ..]) => (credentials, options) = (Some((user, password)), rest),
-            ("setname", [new, rest @ ..]) => (name, options) = (Some(label("Client names", new)?), rest),
+            ("auth", [user, password, rest @ ..]) => {
+                (credentials, options) = (Some((user, password)), rest)
+            }
+            ("setname", [new, rest @ ..]) => {
+                (name, options) = (Some(label("Client names", new)?), rest)
+            }
             _ => return Err(format!("ERR Syntax error in HELLO option '{}'", shown(option)).into()),
         }
     }
@@ -109,7 +118,9 @@ fn label(what: &str, text: &[u8]) -> Result<Box<str>, Failure> {
         return Err(format!("ERR {what} cannot have more than {PATTERN_BYTES_MAX} bytes").into());
     }
     if !text.iter().all(u8::is_ascii_graphic) {
-        return Err(format!("ERR {what} cannot contain spaces, newlines or special characters.").into());
+        return Err(
+            format!("ERR {what} cannot contain spaces, newlines or special characters.").into()
+        );
     }
     Ok(String::from_utf8_lossy(text).into())
 }
@@ -129,7 +140,11 @@ pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
         ("id", []) => return Ok(Reply::Integer(client.id.cast_signed())),
         ("info", []) => return Ok(Reply::text(client.line())),
         ("list", filter) => return list(context, filter),
-        ("getname", []) => return Ok((!client.name.is_empty()).then(|| Bytes::from(client.name.to_string())).into()),
+        ("getname", []) => {
+            return Ok((!client.name.is_empty())
+                .then(|| Bytes::from(client.name.to_string()))
+                .into());
+        }
         ("setname", [name]) => client.name = label("Client names", name)?,
         ("setinfo", [attribute, value]) => match word(attribute).as_str() {
             "lib-name" => client.library = label("lib-name", value)?,
@@ -138,9 +153,12 @@ pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
         },
         ("reply", [mode]) if word(mode) == "skip" => {
             // Its own reply, and the next one.
-            client.replies = if client.replies == Replies::Off { Replies::Off } else { Replies::Skip(2) };
+            client.replies =
+                if client.replies == Replies::Off { Replies::Off } else { Replies::Skip(2) };
         }
-        ("reply", [mode]) => client.replies = if switch(mode)? { Replies::On } else { Replies::Off },
+        ("reply", [mode]) => {
+            client.replies = if switch(mode)? { Replies::On } else { Replies::Off }
+        }
         ("no-evict", [mode]) => client.keeps_place = switch(mode)?,
         // No entry is evicted, so none has a time of last use.
         ("no-touch", [mode]) => drop(switch(mode)?),
@@ -152,23 +170,27 @@ pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 /// The connections with the caller's token; for an administrator, all.
 fn list(context: &Context<'_>, filter: &[Bytes]) -> Answer {
     let subscribers = context.node.channels.subscriber_ids();
-    let selects: Box<dyn Fn(&Client) -> bool> = match (filter.first().map(|option| word(option)).as_deref(), filter) {
-        (None, _) => Box::new(|_| true),
-        (Some("type"), [_, kind]) => match word(kind).as_str() {
-            "normal" => Box::new(|client| !subscribers.contains(&client.id)),
-            "pubsub" => Box::new(|client| subscribers.contains(&client.id)),
-            "master" | "replica" | "slave" => Box::new(|_| false),
-            _ => return Err(format!("ERR Unknown client type '{}'", shown(kind)).into()),
-        },
-        (Some("id"), [_, ids @ ..]) if !ids.is_empty() => {
-            let ids: Option<std::collections::HashSet<i64>> = ids.iter().map(|id| integer(id)).collect();
-            let ids = ids.ok_or(Failure::text("ERR Invalid client ID"))?;
-            Box::new(move |client| ids.contains(&client.id.cast_signed()))
-        }
-        _ => return Err(SYNTAX),
-    };
+    let selects: Box<dyn Fn(&Client) -> bool> =
+        match (filter.first().map(|option| word(option)).as_deref(), filter) {
+            (None, _) => Box::new(|_| true),
+            (Some("type"), [_, kind]) => match word(kind).as_str() {
+                "normal" => Box::new(|client| !subscribers.contains(&client.id)),
+                "pubsub" => Box::new(|client| subscribers.contains(&client.id)),
+                "master" | "replica" | "slave" => Box::new(|_| false),
+                _ => return Err(format!("ERR Unknown client type '{}'", shown(kind)).into()),
+            },
+            (Some("id"), [_, ids @ ..]) if !ids.is_empty() => {
+                let ids: Option<std::collections::HashSet<i64>> =
+                    ids.iter().map(|id| integer(id)).collect();
+                let ids = ids.ok_or(Failure::text("ERR Invalid client ID"))?;
+                Box::new(move |client| ids.contains(&client.id.cast_signed()))
+            }
+            _ => return Err(SYNTAX),
+        };
     let sees_all = context.view.caller().has(Right::Admin);
     let clients = context.node.clients.lock();
-    let shown = clients.values().filter(|client| (sees_all || client.user == context.client.user) && selects(client));
+    let shown = clients
+        .values()
+        .filter(|client| (sees_all || client.user == context.client.user) && selects(client));
     Ok(Reply::text(shown.map(|client| client.line()).collect()))
 }

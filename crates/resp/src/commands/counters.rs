@@ -19,13 +19,18 @@ pub(crate) fn increment_of(command: &str, arguments: &[Bytes]) -> Option<Result<
         ("incr", _) => Ok(1),
         ("decr", _) => Ok(-1),
         ("incrby", [_, by]) => whole_number(by),
-        ("decrby", [_, by]) => whole_number(by).and_then(|by| by.checked_neg().ok_or(Failure::text("ERR decrement would overflow"))),
+        ("decrby", [_, by]) => whole_number(by)
+            .and_then(|by| by.checked_neg().ok_or(Failure::text("ERR decrement would overflow"))),
         _ => return None,
     })
 }
 
 fn counter(context: &mut Context<'_>, key: &Key) -> Result<Content, Failure> {
-    let zero = || Content { bytes: Bytes::from_static(b"0"), media_type: Some(MediaType::json()), ttl: None };
+    let zero = || Content {
+        bytes: Bytes::from_static(b"0"),
+        media_type: Some(MediaType::json()),
+        ttl: None,
+    };
     Ok(string(context, key)?.unwrap_or_else(zero))
 }
 

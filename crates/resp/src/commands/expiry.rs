@@ -32,16 +32,24 @@ pub(super) struct Deadline {
 
 impl Deadline {
     fn new(command: &str, unit: Unit, number: i64, now_ms: i64) -> Result<Self, Failure> {
-        let at_ms = number.checked_mul(unit.millis).and_then(|millis| millis.checked_add(if unit.is_absolute { 0 } else { now_ms }));
+        let at_ms = number
+            .checked_mul(unit.millis)
+            .and_then(|millis| millis.checked_add(if unit.is_absolute { 0 } else { now_ms }));
         let at_ms = at_ms.ok_or_else(|| invalid(command))?;
         // A duration counts from the commit, by the clock of the node that orders writes.
         let duration = Ttl::from_millis(at_ms.abs_diff(now_ms)).ok().filter(|_| !unit.is_absolute);
-        let ttl = duration.unwrap_or_else(|| Ttl::until(Timestamp::from_micros(at_ms.saturating_mul(1_000))));
+        let ttl = duration
+            .unwrap_or_else(|| Ttl::until(Timestamp::from_micros(at_ms.saturating_mul(1_000))));
         Ok(Self { at_ms, ttl: (at_ms > now_ms).then_some(ttl) })
     }
 
     /// A time of SET or GETEX, which must be positive.
-    pub(super) fn positive(command: &str, unit: Unit, argument: &[u8], now_ms: i64) -> Result<Self, Failure> {
+    pub(super) fn positive(
+        command: &str,
+        unit: Unit,
+        argument: &[u8],
+        now_ms: i64,
+    ) -> Result<Self, Failure> {
         match whole_number(argument)? {
             ..=0 => Err(invalid(command)),
             number => Self::new(command, unit, number, now_ms),
@@ -50,7 +58,11 @@ impl Deadline {
 
     /// Has a key expire then.
     pub(super) fn apply(self, context: &mut Context<'_>, key: &Key) -> Result<(), Failure> {
-        Ok(if self.ttl.is_some() { context.view.set_ttl(key, self.ttl) } else { context.view.delete(key) }?)
+        Ok(if self.ttl.is_some() {
+            context.view.set_ttl(key, self.ttl)
+        } else {
+            context.view.delete(key)
+        }?)
     }
 }
 
@@ -71,7 +83,12 @@ fn expires_ms(context: &Context<'_>, ttl: Ttl) -> i64 {
     ttl.expires_at(context.view.now()).as_micros() / 1_000
 }
 
-pub(super) fn expire(context: &mut Context<'_>, command: &str, unit: Unit, arguments: &[Bytes]) -> Answer {
+pub(super) fn expire(
+    context: &mut Context<'_>,
+    command: &str,
+    unit: Unit,
+    arguments: &[Bytes],
+) -> Answer {
     let ([name, time], options) = split(arguments)?;
     let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
     for option in options {
@@ -84,7 +101,9 @@ pub(super) fn expire(context: &mut Context<'_>, command: &str, unit: Unit, argum
         }
     }
     if nx && (xx || gt || lt) {
-        return Err(Failure::text("ERR NX and XX, GT or LT options at the same time are not compatible"));
+        return Err(Failure::text(
+            "ERR NX and XX, GT or LT options at the same time are not compatible",
+        ));
     }
     if gt && lt {
         return Err(Failure::text("ERR GT and LT options at the same time are not compatible"));
@@ -107,10 +126,13 @@ pub(super) fn expire(context: &mut Context<'_>, command: &str, unit: Unit, argum
 
 pub(super) fn ttl(context: &mut Context<'_>, unit: Unit, arguments: &[Bytes]) -> Answer {
     let ([name], _) = split(arguments)?;
-    let Some(content) = context.view.get(&context.key(name)?, Projection::Header)? else { return Ok(Reply::Integer(-2)) };
+    let Some(content) = context.view.get(&context.key(name)?, Projection::Header)? else {
+        return Ok(Reply::Integer(-2));
+    };
     let Some(ttl) = content.ttl else { return Ok(Reply::Integer(-1)) };
     // A node's clock may be ahead of its database's, and a negative number means "absent" or "never".
-    let millis = (expires_ms(context, ttl) - if unit.is_absolute { 0 } else { context.now_ms() }).max(0);
+    let millis =
+        (expires_ms(context, ttl) - if unit.is_absolute { 0 } else { context.now_ms() }).max(0);
     Ok(Reply::Integer((millis + unit.millis / 2) / unit.millis))
 }
 

@@ -27,45 +27,76 @@ struct Reader<'a, 'b> {
 impl Reader<'_, '_> {
     fn reply(&mut self, element: Option<Element<'_>>) -> Answer {
         self.context.check_deadline()?;
-        let Some(element) = element else { return self.context.charge(size_of::<Reply>()).map(|()| Reply::Null) };
+        let Some(element) = element else {
+            return self.context.charge(size_of::<Reply>()).map(|()| Reply::Null);
+        };
         match element.bytes() {
-            Cow::Borrowed(bytes) if self.can_slice => {
-                self.context.charge(size_of::<Reply>()).map(|()| Reply::Bulk(element.buffer().slice_ref(bytes)))
-            }
-            bytes => self.context.charge(size_of::<Reply>() + bytes.len()).map(|()| Reply::bulk(bytes.into_owned())),
+            Cow::Borrowed(bytes) if self.can_slice => self
+                .context
+                .charge(size_of::<Reply>())
+                .map(|()| Reply::Bulk(element.buffer().slice_ref(bytes))),
+            bytes => self
+                .context
+                .charge(size_of::<Reply>() + bytes.len())
+                .map(|()| Reply::bulk(bytes.into_owned())),
         }
     }
 
-    fn replies<'e>(&mut self, elements: impl Iterator<Item = Element<'e>>) -> Result<Vec<Reply>, Failure> {
+    fn replies<'e>(
+        &mut self,
+        elements: impl Iterator<Item = Element<'e>>,
+    ) -> Result<Vec<Reply>, Failure> {
         elements.map(|element| self.reply(Some(element))).collect()
     }
 }
 
-fn read(context: &mut Context<'_>, name: &[u8], command: impl FnOnce(&Hash, &mut Reader<'_, '_>) -> Answer) -> Answer {
+fn read(
+    context: &mut Context<'_>,
+    name: &[u8],
+    command: impl FnOnce(&Hash, &mut Reader<'_, '_>) -> Answer,
+) -> Answer {
     let key = context.key(name)?;
     let open = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
-    let answer = command(&open.hash, &mut Reader { context, can_slice: open.stored_bytes > INLINE_VALUE_BYTES_MAX });
+    let answer = command(
+        &open.hash,
+        &mut Reader { context, can_slice: open.stored_bytes > INLINE_VALUE_BYTES_MAX },
+    );
     context.state.hashes.keep(key, open);
     answer
 }
 
 /// `added` are the names and values that the command may store.
-fn update(context: &mut Context<'_>, name: &[u8], added: &[Bytes], command: impl FnOnce(&mut Hash) -> Answer) -> Answer {
+fn update(
+    context: &mut Context<'_>,
+    name: &[u8],
+    added: &[Bytes],
+    command: impl FnOnce(&mut Hash) -> Answer,
+) -> Answer {
     // A byte takes up to six in JSON, and each string needs quotes and a separator.
-    let growth_bytes = added.iter().map(|bytes| bytes.len() * 6 + 3).sum::<usize>() + NUMBER_BYTES_MAX;
+    let growth_bytes =
+        added.iter().map(|bytes| bytes.len() * 6 + 3).sum::<usize>() + NUMBER_BYTES_MAX;
     let (key, node) = (context.key(name)?, context.node);
-    context.state.hashes.update((context.view, &node.reply_budget), key, (growth_bytes, node.service.limits().value_bytes_max), command)
+    context.state.hashes.update(
+        (context.view, &node.reply_budget),
+        key,
+        (growth_bytes, node.service.limits().value_bytes_max),
+        command,
+    )
 }
 
 pub(super) fn hset(context: &mut Context<'_>, command: &str, arguments: &[Bytes]) -> Answer {
     let ([name], added) = split(arguments)?;
     let fields = pairs(command, added)?;
-    update(context, name, added, |hash| Ok(Reply::count(fields.iter().filter(|[field, value]| hash.set(field, value)).count())))
+    update(context, name, added, |hash| {
+        Ok(Reply::count(fields.iter().filter(|[field, value]| hash.set(field, value)).count()))
+    })
 }
 
 pub(super) fn hsetnx(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, field, value], _) = split(arguments)?;
-    update(context, name, arguments, |hash| Ok((hash.get(field).is_none() && hash.set(field, value)).into()))
+    update(context, name, arguments, |hash| {
+        Ok((hash.get(field).is_none() && hash.set(field, value)).into())
+    })
 }
 
 pub(super) fn hget(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -75,7 +106,13 @@ pub(super) fn hget(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 
 pub(super) fn hmget(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name], fields) = split(arguments)?;
-    read(context, name, |hash, reader| fields.iter().map(|field| reader.reply(hash.get(field))).collect::<Result<_, _>>().map(Reply::Array))
+    read(context, name, |hash, reader| {
+        fields
+            .iter()
+            .map(|field| reader.reply(hash.get(field)))
+            .collect::<Result<_, _>>()
+            .map(Reply::Array)
+    })
 }
 
 pub(super) fn hgetall(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -85,17 +122,23 @@ pub(super) fn hgetall(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
 
 pub(super) fn hkeys(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name], _) = split(arguments)?;
-    read(context, name, |hash, reader| reader.replies(hash.pairs().map(|[field, _]| field)).map(Reply::Array))
+    read(context, name, |hash, reader| {
+        reader.replies(hash.pairs().map(|[field, _]| field)).map(Reply::Array)
+    })
 }
 
 pub(super) fn hvals(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name], _) = split(arguments)?;
-    read(context, name, |hash, reader| reader.replies(hash.pairs().map(|[_, value]| value)).map(Reply::Array))
+    read(context, name, |hash, reader| {
+        reader.replies(hash.pairs().map(|[_, value]| value)).map(Reply::Array)
+    })
 }
 
 pub(super) fn hdel(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name], fields) = split(arguments)?;
-    update(context, name, &[], |hash| Ok(Reply::count(fields.iter().filter(|field| hash.remove(field)).count())))
+    update(context, name, &[], |hash| {
+        Ok(Reply::count(fields.iter().filter(|field| hash.remove(field)).count()))
+    })
 }
 
 pub(super) fn hexists(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -110,7 +153,9 @@ pub(super) fn hlen(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 
 pub(super) fn hstrlen(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, field], _) = split(arguments)?;
-    read(context, name, |hash, _| Ok(Reply::count(hash.get(field).map_or(0, |value| value.bytes().len()))))
+    read(context, name, |hash, _| {
+        Ok(Reply::count(hash.get(field).map_or(0, |value| value.bytes().len())))
+    })
 }
 
 pub(super) fn hincrby(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -118,7 +163,10 @@ pub(super) fn hincrby(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
     let by = whole_number(by)?;
     update(context, name, arguments, |hash| {
         let number = hash.get(field).map_or(Some(0), |value| integer(&value.bytes()));
-        let sum = number.ok_or(Failure::text("ERR hash value is not an integer"))?.checked_add(by).ok_or(OVERFLOW)?;
+        let sum = number
+            .ok_or(Failure::text("ERR hash value is not an integer"))?
+            .checked_add(by)
+            .ok_or(OVERFLOW)?;
         hash.set_number(field, &sum.to_string());
         Ok(Reply::Integer(sum))
     })
@@ -126,10 +174,16 @@ pub(super) fn hincrby(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
 
 pub(super) fn hincrbyfloat(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, field, by], _) = split(arguments)?;
-    let by = Some(Float::parse(by).ok_or(NOT_FLOAT)?).filter(|by| by.is_finite()).ok_or(Failure::text("ERR value is NaN or Infinity"))?;
+    let by = Some(Float::parse(by).ok_or(NOT_FLOAT)?)
+        .filter(|by| by.is_finite())
+        .ok_or(Failure::text("ERR value is NaN or Infinity"))?;
     update(context, name, arguments, |hash| {
-        let number = hash.get(field).map_or(Some(Float::ZERO), |value| Float::parse(&value.bytes()));
-        let sum = number.ok_or(Failure::text("ERR hash value is not a float"))?.plus(by).ok_or(NOT_FINITE)?;
+        let number =
+            hash.get(field).map_or(Some(Float::ZERO), |value| Float::parse(&value.bytes()));
+        let sum = number
+            .ok_or(Failure::text("ERR hash value is not a float"))?
+            .plus(by)
+            .ok_or(NOT_FINITE)?;
         hash.set_number(field, &sum);
         Ok(Reply::bulk(sum))
     })

@@ -42,7 +42,9 @@ impl KeyCounts {
 }
 
 fn asks_for(arguments: &[Bytes], sections: &[&str]) -> bool {
-    arguments.iter().any(|argument| sections.iter().any(|section| argument.eq_ignore_ascii_case(section.as_bytes())))
+    arguments.iter().any(|argument| {
+        sections.iter().any(|section| argument.eq_ignore_ascii_case(section.as_bytes()))
+    })
 }
 
 pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -69,31 +71,55 @@ pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     );
     let mut sections = vec![
         ("Server", server),
-        ("Clients", format!("connected_clients:{}\nblocked_clients:0\n", node.clients.lock().len())),
-        ("Memory", format!("used_memory:{memory}\nused_memory_human:{}M\nmaxmemory:0\nmaxmemory_policy:noeviction\n", memory >> 20)),
-        ("Persistence", "loading:0\nrdb_bgsave_in_progress:0\naof_enabled:1\naof_rewrite_in_progress:0\n".into()),
+        (
+            "Clients",
+            format!("connected_clients:{}\nblocked_clients:0\n", node.clients.lock().len()),
+        ),
+        (
+            "Memory",
+            format!(
+                "used_memory:{memory}\nused_memory_human:{}M\nmaxmemory:0\nmaxmemory_policy:noeviction\n",
+                memory >> 20
+            ),
+        ),
+        (
+            "Persistence",
+            "loading:0\nrdb_bgsave_in_progress:0\naof_enabled:1\naof_rewrite_in_progress:0\n"
+                .into(),
+        ),
         ("Stats", stats),
         ("Replication", "role:master\nconnected_slaves:0\n".into()),
         ("Cluster", "cluster_enabled:0\n".into()),
     ];
-    sections.retain(|(name, _)| arguments.is_empty() || asks_for(arguments, &["all", "everything", "default", name]));
+    sections.retain(|(name, _)| {
+        arguments.is_empty() || asks_for(arguments, &["all", "everything", "default", name])
+    });
     let counts: Option<Vec<Count>> = match KeyCounts::of(arguments) {
-        KeyCounts::Exact => Some(Database::all().map(|database| scan::count(context, database)).collect::<Result<_, _>>()?),
+        KeyCounts::Exact => Some(
+            Database::all()
+                .map(|database| scan::count(context, database))
+                .collect::<Result<_, _>>()?,
+        ),
         KeyCounts::Estimated => Some(node.keyspace.counts(context.view.caller()).into()),
         KeyCounts::Omitted => None,
     };
     if let Some(counts) = counts {
         let used = counts.into_iter().enumerate().filter(|(_, count)| count.keys > 0);
-        let lines = used.map(|(number, Count { keys, expiring })| format!("db{number}:keys={keys},expires={expiring},avg_ttl=0\n"));
+        let lines = used.map(|(number, Count { keys, expiring })| {
+            format!("db{number}:keys={keys},expires={expiring},avg_ttl=0\n")
+        });
         sections.push(("Keyspace", lines.collect()));
     }
-    let sections: Vec<String> = sections.iter().map(|(name, lines)| format!("# {name}\n{lines}")).collect();
+    let sections: Vec<String> =
+        sections.iter().map(|(name, lines)| format!("# {name}\n{lines}")).collect();
     Ok(Reply::text(sections.join("\n").replace('\n', "\r\n")))
 }
 
 fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    let kib = status.lines().find_map(|line| {
+        line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok()
+    });
     kib.unwrap_or(0) << 10
 }
 
@@ -108,6 +134,9 @@ pub(super) fn memory(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
         if word(option) == "samples" && whole_number(samples)? >= 0 { Ok(()) } else { Err(SYNTAX) }
     })?;
     let key = context.key(name)?;
-    let size = context.view.value_len(&key)?.map(|length| length + key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES);
+    let size = context
+        .view
+        .value_len(&key)?
+        .map(|length| length + key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES);
     Ok(size.map_or(Reply::Null, |size| Reply::Integer(size.cast_signed())))
 }

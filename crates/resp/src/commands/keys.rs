@@ -37,7 +37,9 @@ pub(super) fn exists(context: &mut Context<'_>, names: &[Bytes]) -> Answer {
 
 pub(super) fn type_of(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name], _) = split(arguments)?;
-    Ok(Reply::status(context.view.get(&context.key(name)?, Projection::Full)?.as_ref().map_or("none", type_name)))
+    Ok(Reply::status(
+        context.view.get(&context.key(name)?, Projection::Full)?.as_ref().map_or("none", type_name),
+    ))
 }
 
 /// What becomes of a key that is in the way.
@@ -48,7 +50,12 @@ enum Occupied {
 }
 
 /// Copies a value with its type and expiry. `None` where the source is absent, `false` where the destination is kept.
-fn copy_key(context: &mut Context<'_>, from: &Key, to: &Key, occupied: Occupied) -> Result<Option<bool>, Failure> {
+fn copy_key(
+    context: &mut Context<'_>,
+    from: &Key,
+    to: &Key,
+    occupied: Occupied,
+) -> Result<Option<bool>, Failure> {
     let Some(content) = context.view.get(from, Projection::Full)? else { return Ok(None) };
     if from == to || (occupied == Occupied::Keep && context.view.contains(to, Right::Write)?) {
         return Ok(Some(false));
@@ -57,7 +64,12 @@ fn copy_key(context: &mut Context<'_>, from: &Key, to: &Key, occupied: Occupied)
     Ok(Some(true))
 }
 
-fn rename_key(context: &mut Context<'_>, from: &Key, to: &Key, occupied: Occupied) -> Result<Option<bool>, Failure> {
+fn rename_key(
+    context: &mut Context<'_>,
+    from: &Key,
+    to: &Key,
+    occupied: Occupied,
+) -> Result<Option<bool>, Failure> {
     let copied = copy_key(context, from, to, occupied)?;
     if copied == Some(true) {
         context.view.delete(from)?;
@@ -67,12 +79,16 @@ fn rename_key(context: &mut Context<'_>, from: &Key, to: &Key, occupied: Occupie
 
 pub(super) fn rename(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([from, to], _) = split(arguments)?;
-    rename_key(context, &context.key(from)?, &context.key(to)?, Occupied::Replace)?.map(|_| Reply::OK).ok_or(NO_KEY)
+    rename_key(context, &context.key(from)?, &context.key(to)?, Occupied::Replace)?
+        .map(|_| Reply::OK)
+        .ok_or(NO_KEY)
 }
 
 pub(super) fn renamenx(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([from, to], _) = split(arguments)?;
-    rename_key(context, &context.key(from)?, &context.key(to)?, Occupied::Keep)?.map(Reply::from).ok_or(NO_KEY)
+    rename_key(context, &context.key(from)?, &context.key(to)?, Occupied::Keep)?
+        .map(Reply::from)
+        .ok_or(NO_KEY)
 }
 
 pub(super) fn move_key(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -86,7 +102,8 @@ pub(super) fn move_key(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer
 
 pub(super) fn copy(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([from, to], options) = split(arguments)?;
-    let (mut database, mut occupied, mut options) = (context.client.database, Occupied::Keep, options.iter());
+    let (mut database, mut occupied, mut options) =
+        (context.client.database, Occupied::Keep, options.iter());
     while let Some(option) = options.next() {
         match word(option).as_str() {
             "replace" => occupied = Occupied::Replace,

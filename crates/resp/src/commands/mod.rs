@@ -159,7 +159,10 @@ mod tests {
         for spec in SPECS {
             let name = spec.name.to_uppercase();
             assert_eq!(TABLE.find(name.as_bytes()).map(|(_, found)| found.name), Some(spec.name));
-            assert!(list.contains(&format!("`{name}`")), "docs/guides/redis.md does not list {name}");
+            assert!(
+                list.contains(&format!("`{name}`")),
+                "docs/guides/redis.md does not list {name}"
+            );
         }
     }
 }

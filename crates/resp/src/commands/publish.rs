@@ -14,17 +14,25 @@ use crate::{
 pub(super) fn publish(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, message], _) = split(arguments)?;
     if !context.node.service.keeps_changes() {
-        return Err(Failure::text("ERR PUBLISH needs the embedded store or a cluster: PostgreSQL has no change feed here"));
+        return Err(Failure::text(
+            "ERR PUBLISH needs the embedded store or a cluster: PostgreSQL has no change feed here",
+        ));
     }
     let channel = channel(name)?;
     context.view.publish(&channel, message.clone())?;
-    Ok(Reply::count(context.node.channels.count_receivers(name, &channel, &mut context.state.counted, context.deadline)?))
+    Ok(Reply::count(context.node.channels.count_receivers(
+        name,
+        &channel,
+        &mut context.state.counted,
+        context.deadline,
+    )?))
 }
 
 pub(super) fn pubsub(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([subcommand], arguments) = split(arguments)?;
     let (channels, caller) = (&context.node.channels, context.view.caller());
-    let may_see = |name: &[u8]| channel(name).is_ok_and(|channel| caller.may_read(channel.permission_key()));
+    let may_see =
+        |name: &[u8]| channel(name).is_ok_and(|channel| caller.may_read(channel.permission_key()));
     Ok(match (word(subcommand).as_str(), arguments) {
         ("channels", [] | [_]) => {
             let pattern = arguments.first().map_or(Ok(Glob::ALL), |pattern| Glob::new(pattern))?;
@@ -37,8 +45,12 @@ pub(super) fn pubsub(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
             Reply::Array(found)
         }
         ("numsub", names) => {
-            let count = |name: &Bytes| Reply::count(if may_see(name) { channels.subscribers(name) } else { 0 });
-            Reply::Array(names.iter().flat_map(|name| [Reply::Bulk(name.clone()), count(name)]).collect())
+            let count = |name: &Bytes| {
+                Reply::count(if may_see(name) { channels.subscribers(name) } else { 0 })
+            };
+            Reply::Array(
+                names.iter().flat_map(|name| [Reply::Bulk(name.clone()), count(name)]).collect(),
+            )
         }
         ("numpat", []) => Reply::count(channels.name_count(Topic::Pattern)),
         _ => return other_subcommand("pubsub", subcommand, arguments.len()),

@@ -33,7 +33,12 @@ impl<'a> Options<'a> {
             let ([option, value], _) = split(pair)?;
             match word(option).as_str() {
                 "match" => options.pattern = Glob::new(value)?,
-                "count" => options.count = usize::try_from(whole_number(value)?).ok().filter(|count| *count > 0).ok_or(SYNTAX)?,
+                "count" => {
+                    options.count = usize::try_from(whole_number(value)?)
+                        .ok()
+                        .filter(|count| *count > 0)
+                        .ok_or(SYNTAX)?
+                }
                 "type" => options.type_name = Some(word(value)),
                 _ => return Err(SYNTAX),
             }
@@ -43,7 +48,10 @@ impl<'a> Options<'a> {
 }
 
 pub(super) fn cursor(argument: &[u8]) -> Result<u64, Failure> {
-    std::str::from_utf8(argument).ok().and_then(|text| text.parse().ok()).ok_or(Failure::text("ERR invalid cursor"))
+    std::str::from_utf8(argument)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .ok_or(Failure::text("ERR invalid cursor"))
 }
 
 /// Shows the keys of the next page. `false` where there was none left.
@@ -68,11 +76,23 @@ const NAMES: (usize, Projection) = (PAGE_ENTRIES_MAX, Projection::Header);
 
 pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([number], options) = split(arguments)?;
-    let (number, options, database) = (cursor(number)?, Options::parse(options)?, context.client.database);
-    let unknown = Failure::text("ERR invalid cursor; this node does not know it (any more), so begin again with 0");
-    let after = (number != 0).then(|| context.node.cursors.lock().get(&number).ok_or(unknown)).transpose()?;
-    let mut listing = Listing::new(context.view.caller(), Right::Read, database, &options.pattern.prefix(), after)?;
-    let projection = if options.type_name.is_some() { Projection::Full } else { Projection::Header };
+    let (number, options, database) =
+        (cursor(number)?, Options::parse(options)?, context.client.database);
+    let unknown = Failure::text(
+        "ERR invalid cursor; this node does not know it (any more), so begin again with 0",
+    );
+    let after = (number != 0)
+        .then(|| context.node.cursors.lock().get(&number).ok_or(unknown))
+        .transpose()?;
+    let mut listing = Listing::new(
+        context.view.caller(),
+        Right::Read,
+        database,
+        &options.pattern.prefix(),
+        after,
+    )?;
+    let projection =
+        if options.type_name.is_some() { Projection::Full } else { Projection::Header };
     let (mut names, mut left) = (Vec::new(), options.count.clamp(SCAN_KEYS_MIN, PAGE_ENTRIES_MAX));
     let deadline = context.deadline;
     // A page ends with each of the caller's prefixes, and within each other database.
@@ -101,8 +121,10 @@ pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 
 pub(super) fn keys(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([pattern], _) = split(arguments)?;
-    let (pattern, database, deadline) = (Glob::new(pattern)?, context.client.database, context.deadline);
-    let mut listing = Listing::new(context.view.caller(), Right::Read, database, &pattern.prefix(), None)?;
+    let (pattern, database, deadline) =
+        (Glob::new(pattern)?, context.client.database, context.deadline);
+    let mut listing =
+        Listing::new(context.view.caller(), Right::Read, database, &pattern.prefix(), None)?;
     let (mut names, mut name_bytes, mut charged) = (Vec::new(), 0, 0);
     while page(context, &mut listing, NAMES, |key, _| {
         let name = database.name(key);
@@ -110,7 +132,11 @@ pub(super) fn keys(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
             name_bytes += name.len();
             names.push(Reply::bulk(name));
         }
-        if name_bytes > KEYS_BYTES_MAX { Err(Failure::Limit("too many keys match; use SCAN")) } else { Ok(()) }
+        if name_bytes > KEYS_BYTES_MAX {
+            Err(Failure::Limit("too many keys match; use SCAN"))
+        } else {
+            Ok(())
+        }
     })? {
         let weight = name_bytes + names.len() * size_of::<Reply>();
         context.charge(weight - std::mem::replace(&mut charged, weight))?;
@@ -130,7 +156,11 @@ pub(super) fn count(context: &mut Context<'_>, database: Database) -> Result<Cou
 }
 
 /// Adds the keys of the next page to a list. Returns `false` if there was no page left.
-fn collect_page(context: &mut Context<'_>, listing: &mut Listing, keys: &mut Vec<Key>) -> Result<bool, Failure> {
+fn collect_page(
+    context: &mut Context<'_>,
+    listing: &mut Listing,
+    keys: &mut Vec<Key>,
+) -> Result<bool, Failure> {
     page(context, listing, NAMES, |key, _| {
         keys.push(key.clone());
         Ok(())
@@ -146,12 +176,20 @@ pub(super) fn randomkey(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
     let mut listing = Listing::new(context.view.caller(), Right::Read, database, "", None)?;
     let mut keys = Vec::new();
     while keys.is_empty() && collect_page(context, &mut listing, &mut keys)? {}
-    Ok(keys.get(rand::random_range(0..keys.len().max(1))).map_or(Reply::Null, |key| Reply::bulk(database.name(key))))
+    Ok(keys
+        .get(rand::random_range(0..keys.len().max(1)))
+        .map_or(Reply::Null, |key| Reply::bulk(database.name(key))))
 }
 
 /// The databases that FLUSHDB or FLUSHALL empties.
-pub(crate) fn flushed_databases(command: &str, arguments: &[Bytes], selected: Database) -> Result<Vec<Database>, Failure> {
-    if arguments.len() > 1 || arguments.iter().any(|mode| !matches!(word(mode).as_str(), "sync" | "async")) {
+pub(crate) fn flushed_databases(
+    command: &str,
+    arguments: &[Bytes],
+    selected: Database,
+) -> Result<Vec<Database>, Failure> {
+    if arguments.len() > 1
+        || arguments.iter().any(|mode| !matches!(word(mode).as_str(), "sync" | "async"))
+    {
         return Err(SYNTAX);
     }
     Ok(Database::all().filter(|database| command == "flushall" || *database == selected).collect())

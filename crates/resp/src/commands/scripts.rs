@@ -15,16 +15,22 @@ use crate::{
 /// A token that reaches no entries must not take the threads of scripts.
 fn check_right(context: &Context<'_>) -> Result<(), Failure> {
     let caller = context.view.caller();
-    Ok(caller.prefixes(if caller.has(Right::Write) { Right::Write } else { Right::Read }).map(drop)?)
+    Ok(caller
+        .prefixes(if caller.has(Right::Write) { Right::Write } else { Right::Read })
+        .map(drop)?)
 }
 
 /// All clients of a node share its scripts, so a token that is limited to some keys must not remove them.
 fn check_flush_right(context: &Context<'_>) -> Result<(), Failure> {
     let caller = context.view.caller();
-    if caller.has(Right::Admin) || caller.prefixes(Right::Write).is_ok_and(|prefixes| prefixes.contains(&"")) {
+    if caller.has(Right::Admin)
+        || caller.prefixes(Right::Write).is_ok_and(|prefixes| prefixes.contains(&""))
+    {
         return Ok(());
     }
-    Err(Failure::text("NOPERM SCRIPT FLUSH requires a token with the admin permission, or with the write permission for all keys"))
+    Err(Failure::text(
+        "NOPERM SCRIPT FLUSH requires a token with the admin permission, or with the write permission for all keys",
+    ))
 }
 
 /// Compiles a text, unless it is known. Gives it with its SHA-1.
@@ -49,11 +55,18 @@ type Source = fn(&Context<'_>, &[u8]) -> Result<(String, Script), Failure>;
 fn run(context: &mut Context<'_>, source: Source, access: Access, arguments: &[Bytes]) -> Answer {
     check_right(context)?;
     let ([script, count], rest) = split(arguments)?;
-    let count = usize::try_from(whole_number(count)?).map_err(|_| Failure::text("ERR Number of keys can't be negative"))?;
-    let (keys, values) = rest.split_at_checked(count).ok_or(Failure::text("ERR Number of keys can't be greater than number of args"))?;
+    let count = usize::try_from(whole_number(count)?)
+        .map_err(|_| Failure::text("ERR Number of keys can't be negative"))?;
+    let (keys, values) = rest
+        .split_at_checked(count)
+        .ok_or(Failure::text("ERR Number of keys can't be greater than number of args"))?;
     let (sha, script) = source(context, script)?;
     let access = if script.is_read_only { Access::Read } else { access };
-    lua::run(context, &lua::Invocation { sha: &sha, bytecode: &script.bytecode, keys, values }, access)
+    lua::run(
+        context,
+        &lua::Invocation { sha: &sha, bytecode: &script.bytecode, keys, values },
+        access,
+    )
 }
 
 pub(super) fn eval(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -77,8 +90,13 @@ pub(super) fn script(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     if word(subcommand) == "flush" { check_flush_right(context) } else { check_right(context) }?;
     match (word(subcommand).as_str(), arguments) {
         ("load", [text]) => Ok(Reply::bulk(load(context, text)?.0)),
-        ("exists", [_, ..]) => Ok(Reply::Array(arguments.iter().map(|sha| find(context, sha).is_ok().into()).collect())),
-        ("flush", modes) if modes.len() < 2 && modes.iter().all(|mode| matches!(word(mode).as_str(), "sync" | "async")) => {
+        ("exists", [_, ..]) => Ok(Reply::Array(
+            arguments.iter().map(|sha| find(context, sha).is_ok().into()).collect(),
+        )),
+        ("flush", modes)
+            if modes.len() < 2
+                && modes.iter().all(|mode| matches!(word(mode).as_str(), "sync" | "async")) =>
+        {
             context.node.scripts.lock().clear();
             Ok(Reply::OK)
         }

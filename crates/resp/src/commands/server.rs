@@ -25,16 +25,21 @@ pub(super) fn echo(_: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 
 pub(super) fn time(context: &mut Context<'_>, _: &[Bytes]) -> Answer {
     let micros = context.view.now().as_micros();
-    Ok(Reply::Array([micros / 1_000_000, micros % 1_000_000].map(|part| Reply::bulk(part.to_string())).into()))
+    Ok(Reply::Array(
+        [micros / 1_000_000, micros % 1_000_000].map(|part| Reply::bulk(part.to_string())).into(),
+    ))
 }
 
 pub(super) fn config(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([subcommand], patterns) = split(arguments)?;
     let patterns = match (word(subcommand).as_str(), patterns) {
-        ("get", [_, ..]) => patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect::<Vec<_>>(),
+        ("get", [_, ..]) => {
+            patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect::<Vec<_>>()
+        }
         _ => return other_subcommand("config", subcommand, patterns.len()),
     };
-    let patterns = patterns.iter().map(|pattern| Glob::new(pattern)).collect::<Result<Vec<_>, _>>()?;
+    let patterns =
+        patterns.iter().map(|pattern| Glob::new(pattern)).collect::<Result<Vec<_>, _>>()?;
     let settings = [
         ("databases", DATABASES.to_string()),
         ("timeout", "0".into()),
@@ -47,8 +52,12 @@ pub(super) fn config(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
         ("notify-keyspace-events", String::new()),
         ("proto-max-bulk-len", context.node.service.limits().value_bytes_max.to_string()),
     ];
-    let found = settings.into_iter().filter(|(name, _)| patterns.iter().any(|pattern| pattern.matches(name.as_bytes())));
-    Ok(Reply::Map(found.flat_map(|(name, value)| [Reply::bulk(name), Reply::bulk(value)]).collect()))
+    let found = settings
+        .into_iter()
+        .filter(|(name, _)| patterns.iter().any(|pattern| pattern.matches(name.as_bytes())));
+    Ok(Reply::Map(
+        found.flat_map(|(name, value)| [Reply::bulk(name), Reply::bulk(value)]).collect(),
+    ))
 }
 
 pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -56,14 +65,27 @@ pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
     let all = || Reply::Array(table.specs.iter().map(description).collect());
     let Some((subcommand, arguments)) = arguments.split_first() else { return Ok(all()) };
     let listed = |pattern: Glob<'_>| {
-        Reply::Array(table.specs.iter().filter(|spec| pattern.matches(spec.name.as_bytes())).map(|spec| Reply::bulk(spec.name)).collect())
+        Reply::Array(
+            table
+                .specs
+                .iter()
+                .filter(|spec| pattern.matches(spec.name.as_bytes()))
+                .map(|spec| Reply::bulk(spec.name))
+                .collect(),
+        )
     };
     Ok(match (word(subcommand).as_str(), arguments) {
         ("count", []) => Reply::count(table.specs.len()),
         ("info", []) => all(),
         ("info", names) => {
-            let described = names.iter().map(|name| table.find(name).map_or(Reply::Null, |(_, spec)| description(spec)));
-            Reply::Array(described.map(|reply| context.charge(reply.weight()).map(|()| reply)).collect::<Result<_, _>>()?)
+            let described = names
+                .iter()
+                .map(|name| table.find(name).map_or(Reply::Null, |(_, spec)| description(spec)));
+            Reply::Array(
+                described
+                    .map(|reply| context.charge(reply.weight()).map(|()| reply))
+                    .collect::<Result<_, _>>()?,
+            )
         }
         ("list", []) => listed(Glob::ALL),
         ("list", [filter, by, value]) if word(filter) == "filterby" => match word(by).as_str() {
@@ -73,11 +95,19 @@ pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
             _ => return Err(SYNTAX),
         },
         ("list", _) => return Err(SYNTAX),
-        ("getkeys", [name, rest @ ..]) => match table.find(name).ok_or(Failure::text("ERR Invalid command specified"))?.1 {
-            spec if spec.keys == Keys::None => return Err(Failure::text("ERR The command has no key arguments")),
-            spec if !spec.takes(arguments.len()) => return Err(Failure::text("ERR Invalid number of arguments specified for command")),
-            spec => Reply::Array(spec.names(rest).cloned().map(Reply::Bulk).collect()),
-        },
+        ("getkeys", [name, rest @ ..]) => {
+            match table.find(name).ok_or(Failure::text("ERR Invalid command specified"))?.1 {
+                spec if spec.keys == Keys::None => {
+                    return Err(Failure::text("ERR The command has no key arguments"));
+                }
+                spec if !spec.takes(arguments.len()) => {
+                    return Err(Failure::text(
+                        "ERR Invalid number of arguments specified for command",
+                    ));
+                }
+                spec => Reply::Array(spec.names(rest).cloned().map(Reply::Bulk).collect()),
+            }
+        }
         _ => return other_subcommand("command", subcommand, arguments.len()),
     })
 }
@@ -86,7 +116,10 @@ pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer 
 fn description(spec: &Spec) -> Reply {
     let flags = [
         ("write", spec.writes() && spec.name != "publish"),
-        ("readonly", matches!(spec.kind, Kind::Get | Kind::Read | Kind::Listing) && spec.name != "info"),
+        (
+            "readonly",
+            matches!(spec.kind, Kind::Get | Kind::Read | Kind::Listing) && spec.name != "info",
+        ),
         ("noscript", matches!(spec.kind, Kind::Session | Kind::Script | Kind::Mode)),
         ("movablekeys", spec.keys == Keys::Counted),
     ];
@@ -98,7 +131,18 @@ fn description(spec: &Spec) -> Reply {
         Keys::All => [1, -1, 1],
         Keys::Pairs => [1, -1, 2],
     };
-    let flags = Reply::Set(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| Reply::status(flag)).collect());
+    let flags = Reply::Set(
+        flags
+            .into_iter()
+            .filter(|(_, is_set)| *is_set)
+            .map(|(flag, _)| Reply::status(flag))
+            .collect(),
+    );
     let head = [Reply::bulk(spec.name), Reply::Integer(spec.arity.into()), flags];
-    Reply::Array(head.into_iter().chain(places.map(Reply::Integer)).chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4)).collect())
+    Reply::Array(
+        head.into_iter()
+            .chain(places.map(Reply::Integer))
+            .chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4))
+            .collect(),
+    )
 }

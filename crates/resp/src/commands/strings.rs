@@ -68,8 +68,15 @@ impl<'a> Options<'a> {
 }
 
 /// Appends the puts of a command that is valid, depends on nothing stored and answers OK. `None` for every other one.
-pub(crate) fn plain_puts(command: &str, arguments: &[Bytes], database: Database, now_ms: i64, puts: &mut Vec<Item>) -> Option<()> {
-    let ttl = |unit, time: &[u8]| Deadline::positive(command, unit, time, now_ms).ok()?.ttl.map(Some);
+pub(crate) fn plain_puts(
+    command: &str,
+    arguments: &[Bytes],
+    database: Database,
+    now_ms: i64,
+    puts: &mut Vec<Item>,
+) -> Option<()> {
+    let ttl =
+        |unit, time: &[u8]| Deadline::positive(command, unit, time, now_ms).ok()?.ttl.map(Some);
     let mut put = |name: &Bytes, value: &Bytes, ttl| {
         let mutation = Mutation::Put { value: value.clone().into(), ttl };
         puts.push(Item { key: database.key(name).ok()?, mutation, condition: None });
@@ -78,17 +85,25 @@ pub(crate) fn plain_puts(command: &str, arguments: &[Bytes], database: Database,
     match (command, arguments) {
         ("set", [name, value]) => put(name, value, None),
         ("set", [name, value, options @ ..]) => match Options::parse(command, options).ok()? {
-            Options { presence: None, answers_value: false, timing: Timing::At(unit, time) } => put(name, value, ttl(unit, time)?),
+            Options { presence: None, answers_value: false, timing: Timing::At(unit, time) } => {
+                put(name, value, ttl(unit, time)?)
+            }
             _ => None,
         },
         ("setex", [name, time, value]) => put(name, value, ttl(EX, time)?),
         ("psetex", [name, time, value]) => put(name, value, ttl(PX, time)?),
-        ("mset", _) => pairs(command, arguments).ok()?.iter().try_for_each(|[name, value]| put(name, value, None)),
+        ("mset", _) => pairs(command, arguments)
+            .ok()?
+            .iter()
+            .try_for_each(|[name, value]| put(name, value, None)),
         _ => None,
     }
 }
 
-pub(super) fn pairs<'a>(command: &str, arguments: &'a [Bytes]) -> Result<&'a [[Bytes; 2]], Failure> {
+pub(super) fn pairs<'a>(
+    command: &str,
+    arguments: &'a [Bytes],
+) -> Result<&'a [[Bytes; 2]], Failure> {
     if let (pairs, []) = arguments.as_chunks() { Ok(pairs) } else { Err(Failure::arity(command)) }
 }
 
@@ -97,13 +112,20 @@ fn value(context: &mut Context<'_>, key: &Key) -> Result<Option<Bytes>, Failure>
 }
 
 /// Stores a value as the options say. Gives the reply of SET.
-fn store(context: &mut Context<'_>, command: &str, name: &[u8], bytes: &Bytes, options: &Options<'_>) -> Answer {
+fn store(
+    context: &mut Context<'_>,
+    command: &str,
+    name: &[u8],
+    bytes: &Bytes,
+    options: &Options<'_>,
+) -> Answer {
     let deadline = match options.timing {
         Timing::At(unit, time) => Some(Deadline::positive(command, unit, time, context.now_ms())?),
         _ => None,
     };
     let key = context.key(name)?;
-    let before = options.answers_value.then(|| value(context, &key).map(Reply::from)).transpose()?;
+    let before =
+        options.answers_value.then(|| value(context, &key).map(Reply::from)).transpose()?;
     if let Some(is_wanted) = options.presence
         && context.view.contains(&key, Right::Write)? != is_wanted
     {
@@ -134,17 +156,36 @@ pub(super) fn set(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 
 pub(super) fn setex(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, time, bytes], _) = split(arguments)?;
-    store(context, "setex", name, bytes, &Options { timing: Timing::At(EX, time), ..Options::default() })
+    store(
+        context,
+        "setex",
+        name,
+        bytes,
+        &Options { timing: Timing::At(EX, time), ..Options::default() },
+    )
 }
 
 pub(super) fn psetex(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, time, bytes], _) = split(arguments)?;
-    store(context, "psetex", name, bytes, &Options { timing: Timing::At(PX, time), ..Options::default() })
+    store(
+        context,
+        "psetex",
+        name,
+        bytes,
+        &Options { timing: Timing::At(PX, time), ..Options::default() },
+    )
 }
 
 pub(super) fn setnx(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, bytes], _) = split(arguments)?;
-    Ok((store(context, "setnx", name, bytes, &Options { presence: Some(false), ..Options::default() })? == Reply::OK).into())
+    Ok((store(
+        context,
+        "setnx",
+        name,
+        bytes,
+        &Options { presence: Some(false), ..Options::default() },
+    )? == Reply::OK)
+        .into())
 }
 
 pub(super) fn getset(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -165,7 +206,9 @@ pub(super) fn getex(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let (options, key) = (Options::parse("getex", options)?, context.key(name)?);
     let Some(content) = context.view.get(&key, Projection::Full)? else { return Ok(Reply::Null) };
     match options.timing {
-        Timing::At(unit, time) => Deadline::positive("getex", unit, time, context.now_ms())?.apply(context, &key)?,
+        Timing::At(unit, time) => {
+            Deadline::positive("getex", unit, time, context.now_ms())?.apply(context, &key)?
+        }
         Timing::Persist if content.ttl.is_some() => context.view.set_ttl(&key, None)?,
         _ => {}
     }
@@ -174,7 +217,11 @@ pub(super) fn getex(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 
 pub(super) fn mget(context: &mut Context<'_>, names: &[Bytes]) -> Answer {
     context.charge(names.len() * size_of::<Reply>())?;
-    names.iter().map(|name| Ok(value(context, &context.key(name)?)?.into())).collect::<Result<_, _>>().map(Reply::Array)
+    names
+        .iter()
+        .map(|name| Ok(value(context, &context.key(name)?)?.into()))
+        .collect::<Result<_, _>>()
+        .map(Reply::Array)
 }
 
 pub(super) fn mset(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -207,7 +254,11 @@ pub(super) fn getrange(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer
         if index < 0 { bytes.len().saturating_sub(distance) } else { distance }
     };
     let range = place(start)..place(end).saturating_add(1).min(bytes.len());
-    Ok(Reply::Bulk(if range.is_empty() || (start < 0 && start > end) { Bytes::new() } else { bytes.slice(range) }))
+    Ok(Reply::Bulk(if range.is_empty() || (start < 0 && start > end) {
+        Bytes::new()
+    } else {
+        bytes.slice(range)
+    }))
 }
 
 pub(super) fn append(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
@@ -219,14 +270,25 @@ pub(super) fn append(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
 
 pub(super) fn setrange(context: &mut Context<'_>, arguments: &[Bytes]) -> Answer {
     let ([name, offset, bytes], _) = split(arguments)?;
-    let offset = usize::try_from(whole_number(offset)?).map_err(|_| Failure::text("ERR offset is out of range"))?;
+    let offset = usize::try_from(whole_number(offset)?)
+        .map_err(|_| Failure::text("ERR offset is out of range"))?;
     let key = context.key(name)?;
     let before = string(context, &key)?.unwrap_or_default();
-    if bytes.is_empty() { Ok(Reply::count(before.bytes.len())) } else { overwrite(context, &key, &before, offset, bytes) }
+    if bytes.is_empty() {
+        Ok(Reply::count(before.bytes.len()))
+    } else {
+        overwrite(context, &key, &before, offset, bytes)
+    }
 }
 
 /// Writes bytes into a value, which grows by zeros as far as needed. Gives the new length.
-fn overwrite(context: &mut Context<'_>, key: &Key, before: &Content, offset: usize, bytes: &[u8]) -> Answer {
+fn overwrite(
+    context: &mut Context<'_>,
+    key: &Key,
+    before: &Content,
+    offset: usize,
+    bytes: &[u8],
+) -> Answer {
     let length = before.bytes.len().max(offset.saturating_add(bytes.len()));
     if length > context.node.service.limits().value_bytes_max {
         return Err(Failure::text("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));

@@ -45,7 +45,9 @@ pub(crate) fn check_subcommand(command: &str, second: &[u8], words: usize) -> Re
 
 /// Whether the second word is a known subcommand that does not accept this many words.
 pub(crate) fn has_wrong_arity(command: &str, second: &[u8], words: usize) -> bool {
-    subcommands(command).iter().any(|(name, arity)| second.eq_ignore_ascii_case(name.as_bytes()) && !takes(*arity, words))
+    subcommands(command)
+        .iter()
+        .any(|(name, arity)| second.eq_ignore_ascii_case(name.as_bytes()) && !takes(*arity, words))
 }
 
 /// HELP, or the error for what a command's handler does not take.
@@ -55,6 +57,7 @@ pub(super) fn other_subcommand(command: &str, subcommand: &[u8], arguments: usiz
         return Err(crate::error::SYNTAX);
     }
     let head = format!("{} <subcommand> [<arg> ...]. Subcommands are:", command.to_uppercase());
-    let lines = [head].into_iter().chain(subcommands(command).iter().map(|(name, _)| name.to_uppercase()));
+    let lines =
+        [head].into_iter().chain(subcommands(command).iter().map(|(name, _)| name.to_uppercase()));
     Ok(Reply::Array(lines.map(|line| Reply::Status(line.into())).collect()))
 }

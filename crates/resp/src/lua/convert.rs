@@ -15,13 +15,17 @@ use crate::{
 
 /// A command's reply as a script gets it.
 pub(super) fn to_lua(lua: &Lua, quota: Quota, reply: Reply) -> mlua::Result<Value> {
-    let tagged = |tag, text: &[u8]| lua.create_table_from([(tag, quota.create_string(lua, text)?)]).map(Value::Table);
+    let tagged = |tag, text: &[u8]| {
+        lua.create_table_from([(tag, quota.create_string(lua, text)?)]).map(Value::Table)
+    };
     match reply {
         Reply::Status(text) => tagged("ok", &text),
         Reply::Error(text) => tagged("err", &text),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
         Reply::Double(number) => Ok(Value::Number(number)),
-        Reply::Bulk(bytes) | Reply::BigNumber(bytes) | Reply::Verbatim(_, bytes) => quota.create_string(lua, &bytes).map(Value::String),
+        Reply::Bulk(bytes) | Reply::BigNumber(bytes) | Reply::Verbatim(_, bytes) => {
+            quota.create_string(lua, &bytes).map(Value::String)
+        }
         Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
         Reply::Array(all) | Reply::Set(all) | Reply::Map(all) | Reply::Push(all) => {
             quota.check(lua, all.len() * ELEMENT_BYTES)?;
@@ -57,7 +61,12 @@ impl<'a> Exporter<'a> {
     }
 
     /// The arguments of `redis.call`.
-    pub(super) fn arguments(&mut self, values: &Table, count: usize, bytes_max: usize) -> Result<Vec<Bytes>, Failure> {
+    pub(super) fn arguments(
+        &mut self,
+        values: &Table,
+        count: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Bytes>, Failure> {
         let too_large = Failure::Limit("the script's command is too large");
         if count > ARGUMENTS_MAX {
             return Err(too_large);
@@ -75,7 +84,9 @@ impl<'a> Exporter<'a> {
             }
             Value::Integer(number) => Ok(number.to_string().into()),
             Value::Number(number) => Ok(number_text(number).into()),
-            _ => Err(Failure::text("ERR Lua redis lib command arguments must be strings or integers")),
+            _ => Err(Failure::text(
+                "ERR Lua redis lib command arguments must be strings or integers",
+            )),
         };
         (1..=count).map(argument).collect()
     }
@@ -89,7 +100,9 @@ impl<'a> Exporter<'a> {
             Value::Integer(number) => Reply::Integer(*number),
             Value::Number(number) => Reply::Integer(*number as i64),
             Value::String(text) => Reply::Bulk(self.copy(&text.as_bytes())?),
-            Value::Table(_) if depth >= TABLE_DEPTH_MAX => return Err(Failure::text("ERR reached lua stack limit")),
+            Value::Table(_) if depth >= TABLE_DEPTH_MAX => {
+                return Err(Failure::text("ERR reached lua stack limit"));
+            }
             Value::Table(table) => match self.tagged_scalar(table)? {
                 Some(reply) => reply,
                 None => self.collection(table, depth + 1)?,
@@ -112,23 +125,39 @@ impl<'a> Exporter<'a> {
         if let Value::String(text) = field(table, "ok")? {
             return Ok(Some(Reply::Status(self.copy(until_nul(&text.as_bytes()))?)));
         }
-        Ok(match (field(table, "double")?, field(table, "big_number")?, field(table, "verbatim_string")?) {
-            (Value::Integer(number), ..) => Some(Reply::Double(number as f64)),
-            (Value::Number(number), ..) => Some(Reply::Double(number)),
-            (_, Value::String(digits), _) => {
-                let digits = self.copy(&digits.as_bytes())?;
-                Some(Reply::BigNumber(digits.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect()))
-            }
-            (_, _, Value::Table(verbatim)) => match (field(&verbatim, "format")?, field(&verbatim, "string")?) {
-                (Value::String(name), Value::String(text)) => {
-                    let mut format = *b"   ";
-                    format.iter_mut().zip(until_nul(&name.as_bytes())).for_each(|(target, byte)| *target = *byte);
-                    Some(Reply::Verbatim(format, self.copy(&text.as_bytes())?))
+        Ok(
+            match (
+                field(table, "double")?,
+                field(table, "big_number")?,
+                field(table, "verbatim_string")?,
+            ) {
+                (Value::Integer(number), ..) => Some(Reply::Double(number as f64)),
+                (Value::Number(number), ..) => Some(Reply::Double(number)),
+                (_, Value::String(digits), _) => {
+                    let digits = self.copy(&digits.as_bytes())?;
+                    Some(Reply::BigNumber(
+                        digits
+                            .iter()
+                            .map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte })
+                            .collect(),
+                    ))
+                }
+                (_, _, Value::Table(verbatim)) => {
+                    match (field(&verbatim, "format")?, field(&verbatim, "string")?) {
+                        (Value::String(name), Value::String(text)) => {
+                            let mut format = *b"   ";
+                            format
+                                .iter_mut()
+                                .zip(until_nul(&name.as_bytes()))
+                                .for_each(|(target, byte)| *target = *byte);
+                            Some(Reply::Verbatim(format, self.copy(&text.as_bytes())?))
+                        }
+                        _ => None,
+                    }
                 }
                 _ => None,
             },
-            _ => None,
-        })
+        )
     }
 
     fn collection(&mut self, table: &Table, depth: usize) -> Answer {
@@ -154,7 +183,11 @@ impl<'a> Exporter<'a> {
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), Failure> {
-        if self.meter.bytes() + bytes > REPLIES_BYTES_MAX { Err(REPLY_TOO_LARGE) } else { self.meter.add(self.budget, bytes) }
+        if self.meter.bytes() + bytes > REPLIES_BYTES_MAX {
+            Err(REPLY_TOO_LARGE)
+        } else {
+            self.meter.add(self.budget, bytes)
+        }
     }
 }
 
@@ -171,7 +204,9 @@ impl Collection {
     fn values(self, table: &Table) -> Box<dyn Iterator<Item = Result<Value, Failure>> + '_> {
         let pairs = || table.pairs::<Value, Value>().map(|pair| pair.map_err(broken));
         match self {
-            Self::Map => Box::new(pairs().flat_map(|pair| [pair.clone().map(|(name, _)| name), pair.map(|(_, value)| value)])),
+            Self::Map => Box::new(pairs().flat_map(|pair| {
+                [pair.clone().map(|(name, _)| name), pair.map(|(_, value)| value)]
+            })),
             Self::Set => Box::new(pairs().map(|pair| pair.map(|(member, _)| member))),
             Self::Array => Box::new(table.sequence_values().map(|value| value.map_err(broken))),
         }

@@ -24,7 +24,8 @@ use crate::{
 
 /// The bytecode of the chunks that prepare an interpreter.
 static LIBRARY: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
-    [include_str!("interruptible.luau"), include_str!("library.luau")].map(|source| Compiler::new().compile(source).unwrap_or_default())
+    [include_str!("interruptible.luau"), include_str!("library.luau")]
+        .map(|source| Compiler::new().compile(source).unwrap_or_default())
 });
 
 /// A script with its arguments.
@@ -60,26 +61,51 @@ pub(super) struct Interpreter {
 
 impl Interpreter {
     pub(super) fn new() -> mlua::Result<Self> {
-        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::DEBUG, LuaOptions::new())?;
+        let lua = Lua::new_with(
+            StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::DEBUG,
+            LuaOptions::new(),
+        )?;
         lua.set_memory_limit(usize::MAX)?;
         let quota = Rc::new(Cell::new(Quota { deadline: Instant::now(), heap_bytes: 0 }));
         let [for_encode, for_decode, for_interrupt] = [(); 3].map(|()| Rc::clone(&quota));
         let natives = (
-            lua.create_function(|lua, text: LuaString| Quota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes()))))?,
+            lua.create_function(|lua, text: LuaString| {
+                Quota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes())))
+            })?,
             lua.create_function(|_, text: LuaString| {
                 tracing::debug!(text = ?shown(&text.as_bytes()), "a script logs");
                 Ok(())
             })?,
-            lua.create_function(move |lua, (value, depth_max, allows_invalid_numbers): (Value, usize, bool)| {
-                Quota::suspend(lua, || JsonError::into_lua(lua, encode(lua, for_encode.get(), &value, depth_max, allows_invalid_numbers)))
-            })?,
+            lua.create_function(
+                move |lua, (value, depth_max, allows_invalid_numbers): (Value, usize, bool)| {
+                    Quota::suspend(lua, || {
+                        JsonError::into_lua(
+                            lua,
+                            encode(
+                                lua,
+                                for_encode.get(),
+                                &value,
+                                depth_max,
+                                allows_invalid_numbers,
+                            ),
+                        )
+                    })
+                },
+            )?,
             lua.create_function(move |lua, (json, depth_max): (LuaString, usize)| {
-                Quota::suspend(lua, || JsonError::into_lua(lua, decode(lua, for_decode.get(), &json.as_bytes(), depth_max)))
+                Quota::suspend(lua, || {
+                    JsonError::into_lua(
+                        lua,
+                        decode(lua, for_decode.get(), &json.as_bytes(), depth_max),
+                    )
+                })
             })?,
             Value::NULL,
             TABLE_DEPTH_MAX,
         );
-        let [interruptible, library] = LIBRARY.each_ref().map(|chunk| lua.load(&**chunk).set_mode(ChunkMode::Binary).set_name("=redis"));
+        let [interruptible, library] = LIBRARY
+            .each_ref()
+            .map(|chunk| lua.load(&**chunk).set_mode(ChunkMode::Binary).set_name("=redis"));
         interruptible.exec()?;
         let (environment, runner) = library.call(natives)?;
         lua.set_interrupt(move |_| for_interrupt.get().check_time().map(|()| VmState::Continue));
@@ -87,7 +113,12 @@ impl Interpreter {
     }
 
     /// Runs a script. After an error the interpreter must not be used again.
-    pub(super) fn run(&self, invocation: &Invocation<'_>, quota: Quota, host: Host<'_>) -> Result<Reply, Interruption> {
+    pub(super) fn run(
+        &self,
+        invocation: &Invocation<'_>,
+        quota: Quota,
+        host: Host<'_>,
+    ) -> Result<Reply, Interruption> {
         self.quota.set(quota);
         let mut fatal = None;
         let result = self.call(invocation, host, &mut fatal);
@@ -101,33 +132,50 @@ impl Interpreter {
     }
 
     /// `fatal` receives a rejection or a limit that a command meets, because the script must not continue as if the key were missing.
-    fn call(&self, invocation: &Invocation<'_>, host: Host<'_>, fatal: &mut Option<Failure>) -> mlua::Result<Answer> {
-        let (lua, quota, Host { call, command_bytes_max, budget }) = (&self.lua, self.quota.get(), host);
-        let chunk = lua.load(invocation.bytecode).set_mode(ChunkMode::Binary).set_name("@user_script");
+    fn call(
+        &self,
+        invocation: &Invocation<'_>,
+        host: Host<'_>,
+        fatal: &mut Option<Failure>,
+    ) -> mlua::Result<Answer> {
+        let (lua, quota, Host { call, command_bytes_max, budget }) =
+            (&self.lua, self.quota.get(), host);
+        let chunk =
+            lua.load(invocation.bytecode).set_mode(ChunkMode::Binary).set_name("@user_script");
         let script = chunk.set_environment(self.environment.clone()).into_function()?;
-        let list = |all: &[Bytes]| to_lua(lua, quota, Reply::Array(all.iter().cloned().map(Reply::Bulk).collect()));
+        let list = |all: &[Bytes]| {
+            to_lua(lua, quota, Reply::Array(all.iter().cloned().map(Reply::Bulk).collect()))
+        };
         let (keys, values) = (list(invocation.keys)?, list(invocation.values)?);
         let (status, result, line): (LuaString, Value, Option<i64>) = lua.scope(|scope| {
-            let command = scope.create_function_mut(|lua, (arguments, count): (Table, usize)| {
-                Quota::suspend(lua, || {
-                    let mut exporter = Exporter::new(quota, budget);
-                    match exporter.arguments(&arguments, count, command_bytes_max).and_then(|arguments| call(&arguments)) {
-                        Ok(reply) => to_lua(lua, quota, reply),
-                        Err(failure @ Failure::Text(_)) => to_lua(lua, quota, failure.into_reply()),
-                        Err(failure) => {
-                            *fatal = Some(failure);
-                            Err(mlua::Error::runtime("the command was rejected"))
+            let command =
+                scope.create_function_mut(|lua, (arguments, count): (Table, usize)| {
+                    Quota::suspend(lua, || {
+                        let mut exporter = Exporter::new(quota, budget);
+                        match exporter
+                            .arguments(&arguments, count, command_bytes_max)
+                            .and_then(|arguments| call(&arguments))
+                        {
+                            Ok(reply) => to_lua(lua, quota, reply),
+                            Err(failure @ Failure::Text(_)) => {
+                                to_lua(lua, quota, failure.into_reply())
+                            }
+                            Err(failure) => {
+                                *fatal = Some(failure);
+                                Err(mlua::Error::runtime("the command was rejected"))
+                            }
                         }
-                    }
-                })
-            })?;
+                    })
+                })?;
             quota.enforce(lua, || self.runner.call((script, command, keys, values)))
         })?;
         match (&*status.as_bytes(), &result) {
             (b"ok", _) => Ok(Exporter::new(quota, budget).reply(&result, 0)),
             (b"error", Value::String(text)) => {
-                let position = line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();
-                Ok(Err(format!("{} script: {}{position}", text.to_string_lossy(), invocation.sha).into()))
+                let position =
+                    line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();
+                Ok(Err(format!("{} script: {}{position}", text.to_string_lossy(), invocation.sha)
+                    .into()))
             }
             _ => Err(mlua::Error::runtime("the script was stopped")),
         }
@@ -146,11 +194,21 @@ mod tests {
 
     /// Runs a script in a new interpreter, with this much memory on top of what the interpreter needs. Each command returns its arguments.
     fn run(source: &str, keys: &[Bytes], spare_bytes: usize) -> Result<Reply, Interruption> {
-        let (interpreter, bytecode) = (Interpreter::new().unwrap(), Compiler::new().compile(source).unwrap());
-        let quota = Quota { deadline: Instant::now() + Duration::from_secs(600), heap_bytes: interpreter.lua.used_memory() + spare_bytes };
-        let call = &mut |arguments: &[Bytes]| Ok(Reply::Array(arguments.iter().cloned().map(Reply::Bulk).collect()));
+        let (interpreter, bytecode) =
+            (Interpreter::new().unwrap(), Compiler::new().compile(source).unwrap());
+        let quota = Quota {
+            deadline: Instant::now() + Duration::from_secs(600),
+            heap_bytes: interpreter.lua.used_memory() + spare_bytes,
+        };
+        let call = &mut |arguments: &[Bytes]| {
+            Ok(Reply::Array(arguments.iter().cloned().map(Reply::Bulk).collect()))
+        };
         let host = Host { call, command_bytes_max: usize::MAX, budget: &Budget::default() };
-        interpreter.run(&Invocation { sha: "", bytecode: &bytecode, keys, values: keys }, quota, host)
+        interpreter.run(
+            &Invocation { sha: "", bytecode: &bytecode, keys, values: keys },
+            quota,
+            host,
+        )
     }
 
     #[test]
@@ -166,7 +224,10 @@ mod tests {
             "local t = redis.call(unpack(KEYS)) error(table.concat(t))",
         ] {
             let expected = format!("{:?}", run(source, &keys, 64 << 20));
-            assert!(expected.starts_with("Ok(") || source.contains("error("), "{source}: {expected}");
+            assert!(
+                expected.starts_with("Ok(") || source.contains("error("),
+                "{source}: {expected}"
+            );
             // Luau allocates small objects in pages of 16 KiB, so these steps make each allocation fail at least once.
             let results = (0..).map(|step| run(source, &keys, step * 4_096));
             let (mut failures, mut successes) = (0, 0);

@@ -7,7 +7,12 @@ use mlua::{Lua, Table, Value};
 
 use super::{json_encode::JsonError, quota::Quota};
 
-pub(super) fn decode(lua: &Lua, quota: Quota, json: &[u8], depth_max: usize) -> Result<Value, JsonError> {
+pub(super) fn decode(
+    lua: &Lua,
+    quota: Quota,
+    json: &[u8],
+    depth_max: usize,
+) -> Result<Value, JsonError> {
     let mut lexer = Lexer { lua, quota, json, start: 0, end: 0 };
     // The open tables, each with the name of the field that is being read if it is an object.
     let mut open: Vec<(Table, Option<Value>)> = Vec::new();
@@ -17,12 +22,18 @@ pub(super) fn decode(lua: &Lua, quota: Quota, json: &[u8], depth_max: usize) -> 
             Token::Scalar(value) => value,
             Token::Punctuation(bracket @ (b'{' | b'[')) => {
                 if open.len() >= depth_max {
-                    let message = format!("Found too many nested data structures ({}) at character {}", open.len() + 1, lexer.end);
+                    let message = format!(
+                        "Found too many nested data structures ({}) at character {}",
+                        open.len() + 1,
+                        lexer.end
+                    );
                     return Err(JsonError::Invalid(message));
                 }
                 let table = lua.create_table()?;
                 match (bracket, lexer.next()?) {
-                    (b'{', Token::Punctuation(b'}')) | (b'[', Token::Punctuation(b']')) => Value::Table(table),
+                    (b'{', Token::Punctuation(b'}')) | (b'[', Token::Punctuation(b']')) => {
+                        Value::Table(table)
+                    }
                     (_, first) => {
                         let (name, next) = lexer.element(first, bracket == b'{')?;
                         open.push((table, name));
@@ -44,7 +55,9 @@ pub(super) fn decode(lua: &Lua, quota: Quota, json: &[u8], depth_max: usize) -> 
             let is_object = name.is_some();
             name.map_or_else(|| table.raw_push(&value), |name| table.raw_set(name, &value))?;
             match (is_object, lexer.next()?) {
-                (true, Token::Punctuation(b'}')) | (false, Token::Punctuation(b']')) => value = Value::Table(table),
+                (true, Token::Punctuation(b'}')) | (false, Token::Punctuation(b']')) => {
+                    value = Value::Table(table)
+                }
                 (_, Token::Punctuation(b',')) => {
                     let first = lexer.next()?;
                     let (name, next) = lexer.element(first, is_object)?;
@@ -76,7 +89,11 @@ struct Lexer<'a> {
 
 impl Lexer<'_> {
     /// Reads up to the token that begins an element's value. In an object, it also returns the name before the value.
-    fn element(&mut self, first: Token, is_in_object: bool) -> Result<(Option<Value>, Token), JsonError> {
+    fn element(
+        &mut self,
+        first: Token,
+        is_in_object: bool,
+    ) -> Result<(Option<Value>, Token), JsonError> {
         match first {
             first if !is_in_object => Ok((None, first)),
             Token::Scalar(name @ Value::String(_)) => match self.next()? {
@@ -102,7 +119,10 @@ impl Lexer<'_> {
             Token::End => "T_END",
             Token::Invalid(reason) => reason,
         };
-        JsonError::Invalid(format!("Expected {expected} but found {found} at character {}", self.start + 1))
+        JsonError::Invalid(format!(
+            "Expected {expected} but found {found} at character {}",
+            self.start + 1
+        ))
     }
 
     fn rest(&self) -> &[u8] {
@@ -111,11 +131,17 @@ impl Lexer<'_> {
 
     fn next(&mut self) -> mlua::Result<Token> {
         self.quota.check(self.lua, 0)?;
-        self.end += self.rest().iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n')).count();
+        self.end += self
+            .rest()
+            .iter()
+            .take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'))
+            .count();
         self.start = self.end;
         let (length, token) = match self.rest() {
             [] | [0, ..] => (0, Token::End),
-            [byte @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (1, Token::Punctuation(*byte)),
+            [byte @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => {
+                (1, Token::Punctuation(*byte))
+            }
             [b'"', ..] => return self.string(),
             [b't', b'r', b'u', b'e', ..] => (4, Token::Scalar(Value::Boolean(true))),
             [b'f', b'a', b'l', b's', b'e', ..] => (5, Token::Scalar(Value::Boolean(false))),
@@ -136,7 +162,9 @@ impl Lexer<'_> {
             let (length, character) = match self.rest() {
                 [b'"', ..] => {
                     self.end += 1;
-                    return Ok(Token::Scalar(Value::String(self.quota.create_string(self.lua, &text)?)));
+                    return Ok(Token::Scalar(Value::String(
+                        self.quota.create_string(self.lua, &text)?,
+                    )));
                 }
                 [] | [0, ..] => break "unexpected end of string",
                 [_, byte @ (b'"' | b'\\' | b'/'), ..] => (2, char::from(*byte)),
@@ -161,8 +189,14 @@ impl Lexer<'_> {
 
 /// Reads a number and returns its length. Like Redis, it also accepts a plus sign, leading zeros, `inf` and `nan`.
 fn number(json: &[u8]) -> (usize, Token) {
-    let length = json.iter().take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.')).count();
-    let text = json.get(..length).filter(|text| !text.starts_with(b".")).and_then(|text| std::str::from_utf8(text).ok());
+    let length = json
+        .iter()
+        .take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.'))
+        .count();
+    let text = json
+        .get(..length)
+        .filter(|text| !text.starts_with(b"."))
+        .and_then(|text| std::str::from_utf8(text).ok());
     match (text.and_then(|text| text.parse().ok()), json) {
         (Some(number), _) => (length, Token::Scalar(Value::Number(number))),
         (None, [b'+' | b'-' | b'0'..=b'9', ..]) => (0, Token::Invalid("invalid number")),
@@ -174,7 +208,12 @@ fn number(json: &[u8]) -> (usize, Token) {
 fn unicode_escape(json: &[u8]) -> Option<(usize, char)> {
     let unit = |at: usize| {
         let digits = json.get(at..at + 6)?.strip_prefix(b"\\u")?;
-        u16::try_from(digits.iter().try_fold(0, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)?))?).ok()
+        u16::try_from(
+            digits
+                .iter()
+                .try_fold(0, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)?))?,
+        )
+        .ok()
     };
     let character = char::decode_utf16([unit(0)?].into_iter().chain(unit(6))).next()?.ok()?;
     Some((character.len_utf16() * 6, character))

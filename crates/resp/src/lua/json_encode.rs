@@ -17,7 +17,10 @@ pub(super) enum JsonError {
 
 impl JsonError {
     /// Converts a result to the two values that `library.luau` expects: the value, or nil and a message.
-    pub(super) fn into_lua(lua: &Lua, result: Result<Value, Self>) -> mlua::Result<(Value, Option<LuaString>)> {
+    pub(super) fn into_lua(
+        lua: &Lua,
+        result: Result<Value, Self>,
+    ) -> mlua::Result<(Value, Option<LuaString>)> {
         match result {
             Ok(value) => Ok((value, None)),
             Err(Self::Invalid(message)) => Ok((Value::Nil, Some(lua.create_string(message)?))),
@@ -32,7 +35,13 @@ impl From<mlua::Error> for JsonError {
     }
 }
 
-pub(super) fn encode(lua: &Lua, quota: Quota, value: &Value, depth_max: usize, allows_invalid_numbers: bool) -> Result<Value, JsonError> {
+pub(super) fn encode(
+    lua: &Lua,
+    quota: Quota,
+    value: &Value,
+    depth_max: usize,
+    allows_invalid_numbers: bool,
+) -> Result<Value, JsonError> {
     let mut encoder = Encoder { lua, quota, depth_max, allows_invalid_numbers, json: Vec::new() };
     encoder.value(value, 0)?;
     Ok(Value::String(quota.create_string(lua, &encoder.json)?))
@@ -79,7 +88,10 @@ impl Encoder<'_> {
 
     /// Writes the name of the next field, and returns its value.
     #[inline(never)]
-    fn next_field(&mut self, pairs: &mut impl Iterator<Item = mlua::Result<(Value, Value)>>) -> Result<Option<Value>, JsonError> {
+    fn next_field(
+        &mut self,
+        pairs: &mut impl Iterator<Item = mlua::Result<(Value, Value)>>,
+    ) -> Result<Option<Value>, JsonError> {
         let Some((name, value)) = pairs.next().transpose()? else { return Ok(None) };
         self.json.extend((self.json.last() != Some(&b'{')).then_some(b','));
         match name {
@@ -89,7 +101,9 @@ impl Encoder<'_> {
                 self.scalar(&name)?;
                 self.json.push(b'"');
             }
-            other => return Err(unsupported(other.type_name(), "table key must be a number or string")),
+            other => {
+                return Err(unsupported(other.type_name(), "table key must be a number or string"));
+            }
         }
         self.json.push(b':');
         Ok(Some(value))
@@ -99,7 +113,9 @@ impl Encoder<'_> {
     #[inline(never)]
     fn array_length(&self, table: &Table, depth: usize) -> Result<i64, JsonError> {
         if depth > self.depth_max {
-            return Err(JsonError::Invalid(format!("Cannot serialise, excessive nesting ({depth})")));
+            return Err(JsonError::Invalid(format!(
+                "Cannot serialise, excessive nesting ({depth})"
+            )));
         }
         self.check_quota()?;
         let (mut count, mut last) = (0, 0);
@@ -108,7 +124,11 @@ impl Encoder<'_> {
             (count, last) = (count + 1, index.max(last));
             self.quota.check_time()?;
         }
-        if last > 10 && last > count * 2 { Err(unsupported("table", "excessively sparse array")) } else { Ok(last) }
+        if last > 10 && last > count * 2 {
+            Err(unsupported("table", "excessively sparse array"))
+        } else {
+            Ok(last)
+        }
     }
 
     #[inline(never)]
@@ -118,7 +138,9 @@ impl Encoder<'_> {
             Value::Nil | Value::LightUserData(_) => "null".into(),
             Value::Boolean(is_true) => is_true.to_string(),
             Value::Integer(number) => number.to_string(),
-            Value::Number(number) if number.is_finite() || self.allows_invalid_numbers => number_text(*number),
+            Value::Number(number) if number.is_finite() || self.allows_invalid_numbers => {
+                number_text(*number)
+            }
             Value::Number(_) => return Err(unsupported("number", "must not be NaN or Inf")),
             Value::String(text) => return self.string(&text.as_bytes()),
             other => return Err(unsupported(other.type_name(), "type not supported")),
@@ -138,7 +160,9 @@ impl Encoder<'_> {
                     8 => self.json.extend_from_slice(b"\\b"),
                     12 => self.json.extend_from_slice(b"\\f"),
                     b'\t' | b'\n' | b'\r' => self.json.extend(byte.escape_ascii()),
-                    ..0x20 | 0x7F => self.json.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
+                    ..0x20 | 0x7F => {
+                        self.json.extend_from_slice(format!("\\u{byte:04x}").as_bytes())
+                    }
                     _ => self.json.push(*byte),
                 }
             }

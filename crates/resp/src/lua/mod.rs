@@ -40,15 +40,25 @@ pub(crate) fn compile(text: &[u8]) -> Result<Script, Failure> {
     if text.len() > SCRIPT_BYTES_MAX {
         return Err(format!("ERR a script has at most {SCRIPT_BYTES_MAX} bytes").into());
     }
-    let (shebang, body) = text.split_at(if text.starts_with(b"#!") { memchr::memchr(b'\n', text).unwrap_or(text.len()) } else { 0 });
+    let (shebang, body) = text.split_at(if text.starts_with(b"#!") {
+        memchr::memchr(b'\n', text).unwrap_or(text.len())
+    } else {
+        0
+    });
     let is_read_only = has_no_writes_flag(shebang)?;
     let compiled = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(COMPILER_STACK_BYTES);
-        thread.spawn_scoped(scope, || Compiler::new().compile(body).map_err(error_text)).ok()?.join().ok()
+        thread
+            .spawn_scoped(scope, || Compiler::new().compile(body).map_err(error_text))
+            .ok()?
+            .join()
+            .ok()
     });
     match compiled.ok_or(Failure::Limit("no thread is left to compile the script"))? {
         Ok(bytecode) => Ok(Script { bytecode: bytecode.into(), is_read_only }),
-        Err(message) => Err(format!("ERR Error compiling script (new function): user_script:{message}").into()),
+        Err(message) => {
+            Err(format!("ERR Error compiling script (new function): user_script:{message}").into())
+        }
     }
 }
 
@@ -64,12 +74,18 @@ fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, Failure> {
     }
     let mut is_read_only = false;
     for option in words {
-        let flags = option.strip_prefix(b"flags=").ok_or_else(|| format!("ERR Unknown lua shebang option: {}", shown(option)))?;
+        let flags = option
+            .strip_prefix(b"flags=")
+            .ok_or_else(|| format!("ERR Unknown lua shebang option: {}", shown(option)))?;
         for flag in flags.split(|byte| *byte == b',') {
             match flag {
                 b"no-writes" => is_read_only = true,
                 b"" | b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
-                _ => return Err(format!("ERR Unexpected flag in script shebang: {}", shown(flag)).into()),
+                _ => {
+                    return Err(
+                        format!("ERR Unexpected flag in script shebang: {}", shown(flag)).into()
+                    );
+                }
             }
         }
     }
@@ -82,22 +98,34 @@ thread_local! {
 }
 
 /// Runs a script, on a thread that may block. Most need little memory, so it is tried with a larger heap only after a smaller one.
-pub(crate) fn run(context: &mut Context<'_>, invocation: &Invocation<'_>, access: Access) -> Answer {
+pub(crate) fn run(
+    context: &mut Context<'_>,
+    invocation: &Invocation<'_>,
+    access: Access,
+) -> Answer {
     let (node, database) = (context.node, context.client.database);
     let budget_bytes = usize::try_from(node.service.budget().limit()).unwrap_or(usize::MAX);
     for (attempt, heap_bytes) in SCRIPT_HEAPS_BYTES.into_iter().enumerate() {
         // A heap as large as the budget could never be reserved.
         let heap_bytes = if heap_bytes < budget_bytes { heap_bytes } else { budget_bytes / 2 };
         let _share = (attempt > 0).then(|| context.view.reserve(heap_bytes)).transpose()?;
-        let interpreter = INTERPRETER.take().map_or_else(Interpreter::new, Ok).map_err(|error| format!("ERR {error}"))?;
-        let (quota, charged) = (Quota { deadline: context.deadline.at, heap_bytes }, context.state.meter.bytes());
+        let interpreter = INTERPRETER
+            .take()
+            .map_or_else(Interpreter::new, Ok)
+            .map_err(|error| format!("ERR {error}"))?;
+        let (quota, charged) =
+            (Quota { deadline: context.deadline.at, heap_bytes }, context.state.meter.bytes());
         let result = context.atomically(|context| {
             let call = &mut |arguments: &[Bytes]| {
                 // The reply to the previous command is on the script's heap by now.
                 context.state.meter.release_to(charged);
                 command(context, access, arguments)
             };
-            let host = Host { call, command_bytes_max: node.service.limits().body_bytes_max, budget: &node.reply_budget };
+            let host = Host {
+                call,
+                command_bytes_max: node.service.limits().body_bytes_max,
+                budget: &node.reply_budget,
+            };
             interpreter.run(invocation, quota, host)
         });
         context.state.meter.release_to(charged);
@@ -123,9 +151,16 @@ pub(crate) fn run(context: &mut Context<'_>, invocation: &Invocation<'_>, access
 
 /// What `redis.call` and `redis.pcall` do.
 fn command(context: &mut Context<'_>, access: Access, arguments: &[Bytes]) -> Answer {
-    let (name, rest) = arguments.split_first().ok_or(Failure::text("ERR Please specify at least one argument for this redis lib call"))?;
-    let (_, spec) = context.table.find(name).ok_or(Failure::text("ERR Unknown Redis command called from script"))?;
-    if !spec.takes(arguments.len()) || rest.first().is_some_and(|second| has_wrong_arity(spec.name, second, arguments.len())) {
+    let (name, rest) = arguments
+        .split_first()
+        .ok_or(Failure::text("ERR Please specify at least one argument for this redis lib call"))?;
+    let (_, spec) = context
+        .table
+        .find(name)
+        .ok_or(Failure::text("ERR Unknown Redis command called from script"))?;
+    if !spec.takes(arguments.len())
+        || rest.first().is_some_and(|second| has_wrong_arity(spec.name, second, arguments.len()))
+    {
         return Err(Failure::text("ERR Wrong number of args calling Redis command from script"));
     }
     if matches!(spec.kind, Kind::Session | Kind::Script | Kind::Mode) {

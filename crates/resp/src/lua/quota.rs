@@ -18,7 +18,11 @@ pub(super) struct Quota {
 
 impl Quota {
     /// Runs Lua code under the hard limit.
-    pub(super) fn enforce<T>(self, lua: &Lua, run: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
+    pub(super) fn enforce<T>(
+        self,
+        lua: &Lua,
+        run: impl FnOnce() -> mlua::Result<T>,
+    ) -> mlua::Result<T> {
         with_limit(lua, self.heap_bytes, run)
     }
 
@@ -28,7 +32,11 @@ impl Quota {
     }
 
     pub(super) fn check_time(self) -> mlua::Result<()> {
-        if Instant::now() < self.deadline { Ok(()) } else { Err(mlua::Error::runtime("the script ran out of time")) }
+        if Instant::now() < self.deadline {
+            Ok(())
+        } else {
+            Err(mlua::Error::runtime("the script ran out of time"))
+        }
     }
 
     /// Checks that there is time left, and room for this many more bytes on the heap.
@@ -45,7 +53,11 @@ impl Quota {
     }
 }
 
-fn with_limit<T>(lua: &Lua, limit: usize, run: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
+fn with_limit<T>(
+    lua: &Lua,
+    limit: usize,
+    run: impl FnOnce() -> mlua::Result<T>,
+) -> mlua::Result<T> {
     let previous = lua.set_memory_limit(limit)?;
     let result = run();
     lua.set_memory_limit(previous)?;

@@ -38,7 +38,10 @@ impl Transactions {
     /// Runs groups that hold their locks. Each group is a separate task, so a client that disconnects does not stop the other jobs.
     pub(super) fn start(&self, groups: impl IntoIterator<Item = Vec<Job>>) {
         for jobs in groups {
-            let group = Group { transactions: self.clone(), keys: jobs.iter().flat_map(Job::keys).cloned().collect() };
+            let group = Group {
+                transactions: self.clone(),
+                keys: jobs.iter().flat_map(Job::keys).cloned().collect(),
+            };
             if let Ok(runtime) = Handle::try_current() {
                 runtime.spawn(group.run(jobs));
             }
@@ -62,7 +65,11 @@ impl Group {
     async fn run(mut self, mut jobs: Vec<Job>) {
         let is_shared = jobs.len() > 1;
         let result = self.commit(&mut jobs).await;
-        if is_shared && result.as_ref().is_err_and(|error| error.may_succeed_in_parts() || error.is_too_large_to_read()) {
+        if is_shared
+            && result
+                .as_ref()
+                .is_err_and(|error| error.may_succeed_in_parts() || error.is_too_large_to_read())
+        {
             for job in jobs {
                 let mut single = vec![job];
                 let result = self.commit(&mut single).await;
@@ -83,21 +90,28 @@ impl Group {
                 None => self.read(jobs, Arc::clone(&caller)).await?,
             };
             let is_shared = jobs.len() > 1;
-            let Attempt { jobs: ran, postponed, batch, torn, is_full } = self.attempt(view, jobs).await?;
+            let Attempt { jobs: ran, postponed, batch, torn, is_full } =
+                self.attempt(view, jobs).await?;
             *jobs = ran;
             self.requeue(postponed);
             if is_shared && is_full {
                 // The limits are those of one transaction, so `run` commits each job separately.
                 return Err(Reason::MemoryFull.into());
             }
-            let is_read_only = batch.iter().flat_map(WriteBatch::items).all(|item| item.mutation == Mutation::Check);
+            let is_read_only = batch
+                .iter()
+                .flat_map(WriteBatch::items)
+                .all(|item| item.mutation == Mutation::Check);
             if !is_read_only && !self.lock_undeclared_keys(jobs) {
                 continue;
             }
             let changed: HashSet<Key> = match batch {
                 _ if !torn.is_empty() => torn.into_iter().collect(),
                 None => break,
-                Some(batch) if is_read_only && let Some(view) = self.snapshot(jobs, &batch, caller).await? => {
+                Some(batch)
+                    if is_read_only
+                        && let Some(view) = self.snapshot(jobs, &batch, caller).await? =>
+                {
                     snapshot.insert(view).failed_conditions(&batch).collect()
                 }
                 Some(batch) => self.write(batch).await?,
@@ -106,13 +120,19 @@ impl Group {
                 break;
             }
             for job in &mut *jobs {
-                job.conflicts += u32::from(job.usage.has_read && job.usage.keys.iter().any(|key| changed.contains(key)));
+                job.conflicts += u32::from(
+                    job.usage.has_read && job.usage.keys.iter().any(|key| changed.contains(key)),
+                );
             }
-            jobs.extract_if(.., |job| job.conflicts > job.transaction.retries).for_each(|job| job.work.finish(Ok(false)));
+            jobs.extract_if(.., |job| job.conflicts > job.transaction.retries)
+                .for_each(|job| job.work.finish(Ok(false)));
             conflicts += 1;
             if conflicts > 2 {
                 // Backoff with jitter: nodes that repeat in step conflict again.
-                tokio::time::sleep(Duration::from_millis((getrandom::u32().unwrap_or_default() % conflicts).into())).await;
+                tokio::time::sleep(Duration::from_millis(
+                    (getrandom::u32().unwrap_or_default() % conflicts).into(),
+                ))
+                .await;
             }
         }
         Ok(())
@@ -122,10 +142,16 @@ impl Group {
     async fn read(&self, jobs: &mut [Job], caller: Arc<Caller>) -> Result<View, ServiceError> {
         let service = &self.transactions.service;
         let reads = stream::iter(needs(jobs)).map(|(key, need): (Key, Need)| async move {
-            let projection = if need == Need::Value { Projection::Full } else { Projection::Header };
-            service.store.read(&key, projection, Consistency::Linearizable).await.map(|entry| (key, entry))
+            let projection =
+                if need == Need::Value { Projection::Full } else { Projection::Header };
+            service
+                .store
+                .read(&key, projection, Consistency::Linearizable)
+                .await
+                .map(|entry| (key, entry))
         });
-        let entries: Result<Vec<_>, _> = reads.buffer_unordered(TRANSACTION_READS_MAX).try_collect().await;
+        let entries: Result<Vec<_>, _> =
+            reads.buffer_unordered(TRANSACTION_READS_MAX).try_collect().await;
         match entries {
             Ok(entries) => {
                 let mut view = View::new(service, caller);
@@ -133,7 +159,11 @@ impl Group {
                 Ok(view)
             }
             Err(error) => {
-                let keys: Vec<Key> = needs(jobs).into_iter().filter(|(_, need)| *need == Need::Value).map(|(key, _)| key).collect();
+                let keys: Vec<Key> = needs(jobs)
+                    .into_iter()
+                    .filter(|(_, need)| *need == Need::Value)
+                    .map(|(key, _)| key)
+                    .collect();
                 Err(service.classify_read_error(error.into(), &keys).await)
             }
         }
@@ -141,14 +171,27 @@ impl Group {
 
     /// Reads the keys of a read-only batch from one snapshot, which validates the batch without a write. If the validation fails, the jobs
     /// run again on this snapshot and cannot conflict a second time. Returns `None` if the store cannot provide such a snapshot.
-    async fn snapshot(&self, jobs: &mut [Job], batch: &WriteBatch, caller: Arc<Caller>) -> Result<Option<View>, ServiceError> {
+    async fn snapshot(
+        &self,
+        jobs: &mut [Job],
+        batch: &WriteBatch,
+        caller: Arc<Caller>,
+    ) -> Result<Option<View>, ServiceError> {
         let service = &self.transactions.service;
-        let keys: HashSet<Key> = needs(jobs).into_keys().chain(batch.items().iter().map(|item| item.key.clone())).collect();
+        let keys: HashSet<Key> = needs(jobs)
+            .into_keys()
+            .chain(batch.items().iter().map(|item| item.key.clone()))
+            .collect();
         if keys.len() > READ_KEYS_MAX || !service.store.capabilities().common_snapshot {
             return Ok(None);
         }
         let keys = Vec::from_iter(keys);
-        match service.store.read_many(&keys, Consistency::Linearizable).await.map_err(ServiceError::from) {
+        match service
+            .store
+            .read_many(&keys, Consistency::Linearizable)
+            .await
+            .map_err(ServiceError::from)
+        {
             Ok(Held { value: entries, share }) => {
                 let mut view = View::new(service, caller);
                 keys.iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
@@ -169,7 +212,9 @@ impl Group {
         } else {
             return Ok(Attempt::run(view, std::mem::take(jobs)));
         };
-        let thread = pool.acquire(jobs.iter().map(|job| job.deadline).max().unwrap_or_else(Instant::now)).await?;
+        let thread = pool
+            .acquire(jobs.iter().map(|job| job.deadline).max().unwrap_or_else(Instant::now))
+            .await?;
         view.runtime = Some(Handle::current());
         let jobs = std::mem::take(jobs);
         thread.run(move || Attempt::run(view, jobs)).await
@@ -178,8 +223,15 @@ impl Group {
     /// Returns the keys whose conditions failed.
     async fn write(&self, batch: WriteBatch) -> Result<HashSet<Key>, ServiceError> {
         let batch = Arc::new(batch);
-        let Written::ConditionFailed(failed) = self.transactions.service.write(&batch).await? else { return Ok(HashSet::new()) };
-        let keys: HashSet<Key> = failed.iter().filter_map(|failed| batch.items().get(failed.index)).map(|item| item.key.clone()).collect();
+        let Written::ConditionFailed(failed) = self.transactions.service.write(&batch).await?
+        else {
+            return Ok(HashSet::new());
+        };
+        let keys: HashSet<Key> = failed
+            .iter()
+            .filter_map(|failed| batch.items().get(failed.index))
+            .map(|item| item.key.clone())
+            .collect();
         if keys.is_empty() { Err(ServiceError::broken_outcome()) } else { Ok(keys) }
     }
 
@@ -191,14 +243,16 @@ impl Group {
         }
         let mut held: HashSet<Key> = self.keys.iter().cloned().collect();
         let lacks_lock = |job: &mut Job| {
-            let missing: Vec<Key> = job.usage.keys.iter().filter(|key| !held.contains(*key)).cloned().collect();
+            let missing: Vec<Key> =
+                job.usage.keys.iter().filter(|key| !held.contains(*key)).cloned().collect();
             if missing.is_empty() || self.transactions.locks.try_lock(&missing) {
                 held.extend(missing.iter().cloned());
                 self.keys.extend(missing);
                 return false;
             }
             let declared: HashSet<&Key> = job.keys().collect();
-            let undeclared: Vec<_> = job.usage.keys.iter().filter(|key| !declared.contains(key)).cloned().collect();
+            let undeclared: Vec<_> =
+                job.usage.keys.iter().filter(|key| !declared.contains(key)).cloned().collect();
             job.transaction.keys.extend(undeclared.into_iter().map(|key| (key, Need::Nothing)));
             true
         };
@@ -218,8 +272,13 @@ impl Group {
 /// The declared keys that must be read, each with the greatest need that a job has for it.
 fn needs(jobs: &[Job]) -> HashMap<Key, Need> {
     let mut needs = HashMap::new();
-    for (key, need) in jobs.iter().flat_map(|job| &job.transaction.keys).filter(|(_, need)| *need != Need::Nothing) {
-        needs.entry(key.clone()).and_modify(|known: &mut Need| *known = (*known).max(*need)).or_insert(*need);
+    for (key, need) in
+        jobs.iter().flat_map(|job| &job.transaction.keys).filter(|(_, need)| *need != Need::Nothing)
+    {
+        needs
+            .entry(key.clone())
+            .and_modify(|known: &mut Need| *known = (*known).max(*need))
+            .or_insert(*need);
     }
     needs
 }

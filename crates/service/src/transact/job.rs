@@ -66,7 +66,15 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn new(id: u64, transaction: Transaction, work: Box<dyn Work>) -> Self {
         let deadline = Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX);
-        Self { id, transaction, work, deadline, usage: Usage::default(), conflicts: 0, is_slow: false }
+        Self {
+            id,
+            transaction,
+            work,
+            deadline,
+            usage: Usage::default(),
+            conflicts: 0,
+            is_slow: false,
+        }
     }
 }
 
@@ -106,7 +114,8 @@ impl Attempt {
     /// Runs the jobs in order. A job that fails in the store or has waited too long gets its response immediately.
     pub(super) fn run(mut view: View, all: Vec<Job>) -> Self {
         // The group holds the locks of all its jobs, so one slow job would delay keys that it does not use.
-        let group_deadline = (all.len() > 1).then(|| Instant::now() + Duration::from_millis(GROUP_TIME_MS_MAX));
+        let group_deadline =
+            (all.len() > 1).then(|| Instant::now() + Duration::from_millis(GROUP_TIME_MS_MAX));
         let (mut jobs, mut postponed) = (Vec::with_capacity(all.len()), Vec::new());
         for mut job in all {
             let time_limit = group_deadline.filter(|_| job.transaction.may_block);
@@ -120,14 +129,24 @@ impl Attempt {
                 continue;
             }
             view.begin_job(Arc::clone(&job.transaction.caller), time_limit.map(Instant::into_std));
-            let result = view.atomically(|view| (job.work.run(view) && view.failure.is_none()).then_some(()).ok_or(()));
+            let result = view.atomically(|view| {
+                (job.work.run(view) && view.failure.is_none()).then_some(()).ok_or(())
+            });
             job.usage = std::mem::take(&mut view.usage);
             match view.failure.take() {
                 Some(error) => job.work.finish(Err(error)),
-                None if result.is_err() && is_over() => postponed.push(Job { is_slow: true, ..job }),
+                None if result.is_err() && is_over() => {
+                    postponed.push(Job { is_slow: true, ..job })
+                }
                 None => jobs.push(job),
             }
         }
-        Self { jobs, postponed, torn: std::mem::take(&mut view.torn), is_full: view.is_full, batch: view.into_batch() }
+        Self {
+            jobs,
+            postponed,
+            torn: std::mem::take(&mut view.torn),
+            is_full: view.is_full,
+            batch: view.into_batch(),
+        }
     }
 }

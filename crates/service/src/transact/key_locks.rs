@@ -49,8 +49,13 @@ struct LockTable<J> {
 
 impl<J> Default for KeyLocks<J> {
     fn default() -> Self {
-        let table = LockTable { held: HashSet::new(), awaited: HashMap::new(), waiting: VecDeque::new() };
-        Self { table: Mutex::new(table), is_in_use: AtomicBool::new(false), next_id: AtomicU64::new(0) }
+        let table =
+            LockTable { held: HashSet::new(), awaited: HashMap::new(), waiting: VecDeque::new() };
+        Self {
+            table: Mutex::new(table),
+            is_in_use: AtomicBool::new(false),
+            next_id: AtomicU64::new(0),
+        }
     }
 }
 
@@ -117,7 +122,9 @@ impl<J: Locker> KeyLocks<J> {
     }
 
     fn ready_groups(&self, table: &mut LockTable<J>) -> Vec<Vec<J>> {
-        let groups = std::iter::from_fn(|| Some(table.next_group()).filter(|group| !group.is_empty())).collect();
+        let groups =
+            std::iter::from_fn(|| Some(table.next_group()).filter(|group| !group.is_empty()))
+                .collect();
         self.is_in_use.store(!table.held.is_empty(), Ordering::Relaxed);
         groups
     }
@@ -212,7 +219,11 @@ mod tests {
     #[test]
     fn jobs_that_share_a_key_keep_their_order_and_run_as_one_group() {
         let locks = locks("a b", &["a", "a", "a b", "a c", "c"].map(|names| (names, Pace::Fast)));
-        assert_eq!(ids(&locks.unlock(&keys("a"))), [[0, 1]], "the others are behind the one that waits for b");
+        assert_eq!(
+            ids(&locks.unlock(&keys("a"))),
+            [[0, 1]],
+            "the others are behind the one that waits for b"
+        );
         assert!(locks.unlock(&keys("b")).is_empty());
         assert_eq!(ids(&locks.unlock(&keys("a"))), [[2, 3, 4]]);
         assert!(locks.has_any(keys("c").iter()));
@@ -222,8 +233,17 @@ mod tests {
 
     #[test]
     fn a_job_that_may_be_slow_only_joins_jobs_that_share_a_key_with_it() {
-        let waiting = [("a", Pace::Unknown), ("b", Pace::Fast), ("a", Pace::Fast), ("c", Pace::Slow), ("c", Pace::Fast)];
-        assert_eq!(ids(&locks("a b c", &waiting).unlock(&keys("a b c"))), [vec![0, 2], vec![1], vec![3]]);
+        let waiting = [
+            ("a", Pace::Unknown),
+            ("b", Pace::Fast),
+            ("a", Pace::Fast),
+            ("c", Pace::Slow),
+            ("c", Pace::Fast),
+        ];
+        assert_eq!(
+            ids(&locks("a b c", &waiting).unlock(&keys("a b c"))),
+            [vec![0, 2], vec![1], vec![3]]
+        );
     }
 
     #[test]

@@ -30,7 +30,10 @@ pub use self::{
     threads::ReadPool,
     view::{View, ViewError},
 };
-use crate::{BatchAnswer, Caller, Channel, Right, ServiceError, Session, limits::TRANSACTION_WAIT_MS_MAX, messages};
+use crate::{
+    BatchAnswer, Caller, Channel, Right, ServiceError, Session, limits::TRANSACTION_WAIT_MS_MAX,
+    messages,
+};
 
 /// How often an overdue transaction checks whether it has returned to the lock queue, where it can be withdrawn.
 const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -47,21 +50,36 @@ impl Session<'_> {
         transaction: Transaction,
         closure: impl FnMut(&mut View) -> Result<T, E> + Send + 'static,
     ) -> Result<Option<Result<T, E>>, ViewError> {
-        debug_assert!(std::ptr::eq(self.caller, &*transaction.caller), "the transaction is the session's");
+        debug_assert!(
+            std::ptr::eq(self.caller, &*transaction.caller),
+            "the transaction is the session's"
+        );
         let keys = &transaction.keys;
-        if keys.len() > BATCH_ITEMS_MAX && keys.iter().map(|(key, _)| key).collect::<HashSet<_>>().len() > BATCH_ITEMS_MAX {
+        if keys.len() > BATCH_ITEMS_MAX
+            && keys.iter().map(|(key, _)| key).collect::<HashSet<_>>().len() > BATCH_ITEMS_MAX
+        {
             return Err(ViewError::TooManyKeys);
         }
         let mut transaction = transaction;
         // A caller must not lock, or have read, the keys of others.
-        transaction.keys.retain(|(key, _)| self.caller.may_read(key) || self.caller.check_key(Right::Write, key).is_ok());
+        transaction.keys.retain(|(key, _)| {
+            self.caller.may_read(key) || self.caller.check_key(Right::Write, key).is_ok()
+        });
         let (reply, mut response) = oneshot::channel();
-        let job = Job::new(transactions.locks.next_id(), transaction, Box::new(Closure { closure, result: None, reply }));
+        let job = Job::new(
+            transactions.locks.next_id(),
+            transaction,
+            Box::new(Closure { closure, result: None, reply }),
+        );
         let (id, mut deadline) = (job.id, job.deadline);
         transactions.start(transactions.locks.lock(job).map(|job| vec![job]));
         loop {
             if let Ok(result) = timeout_at(deadline, &mut response).await {
-                return Ok(result.unwrap_or_else(|_| Err(Reason::StoreFailed.outcome_unknown("the transaction was interrupted").into()))?);
+                return Ok(result.unwrap_or_else(|_| {
+                    Err(Reason::StoreFailed
+                        .outcome_unknown("the transaction was interrupted")
+                        .into())
+                })?);
             }
             if let Some(groups) = transactions.locks.withdraw(id) {
                 transactions.start(groups);
@@ -86,7 +104,8 @@ impl Session<'_> {
             ReadPool::Heavy => &transactions.threads.heavy_reads,
             ReadPool::Listing => &transactions.threads.listings,
         };
-        let thread = pool.acquire(Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX)).await?;
+        let thread =
+            pool.acquire(Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX)).await?;
         view.runtime = Some(Handle::current());
         thread.run(move || read(view)).await
     }
@@ -98,7 +117,9 @@ impl Session<'_> {
     /// A permission is missing, or the store failed.
     pub async fn patch_key(&self, key: Key, patch: Patch) -> Result<BatchAnswer, ServiceError> {
         let mutation = Mutation::Put { value: Value::default(), ttl: messages::ttl() };
-        let marker = messages::silence_marker_for(&key).filter(|_| self.keeps_changes()).map(|key| Item { key, mutation, condition: None });
+        let marker = messages::silence_marker_for(&key)
+            .filter(|_| self.keeps_changes())
+            .map(|key| Item { key, mutation, condition: None });
         let item = Item { key, mutation: Mutation::Patch(patch), condition: None };
         self.check_item(0, &item)?;
         let batch = WriteBatch::last_of_each([item].into_iter().chain(marker).collect());
@@ -111,14 +132,20 @@ impl Session<'_> {
     ///
     /// # Errors
     /// The store failed.
-    pub async fn put_all(&self, transactions: &Transactions, items: Vec<Item>) -> Result<bool, ServiceError> {
+    pub async fn put_all(
+        &self,
+        transactions: &Transactions,
+        items: Vec<Item>,
+    ) -> Result<bool, ServiceError> {
         let is_permitted = |item: &Item| {
             matches!(&item.mutation, Mutation::Put { value, .. } if self.check_value(value.len(), None).is_ok())
                 && item.condition.is_none()
                 && Channel::of_key(&item.key).is_none()
                 && self.caller.check_key(Right::Write, &item.key).is_ok()
         };
-        if !items.iter().all(is_permitted) || transactions.locks.has_any(items.iter().map(|item| &item.key)) {
+        if !items.iter().all(is_permitted)
+            || transactions.locks.has_any(items.iter().map(|item| &item.key))
+        {
             return Ok(false);
         }
         let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(false) };
@@ -129,7 +156,12 @@ impl Session<'_> {
     ///
     /// # Errors
     /// No memory is left for the values, or the store failed.
-    pub async fn snapshot(&self, caller: &Arc<Caller>, keys: Vec<(Key, Need)>, consistency: Consistency) -> Result<View, ServiceError> {
+    pub async fn snapshot(
+        &self,
+        caller: &Arc<Caller>,
+        keys: Vec<(Key, Need)>,
+        consistency: Consistency,
+    ) -> Result<View, ServiceError> {
         debug_assert!(std::ptr::eq(self.caller, &**caller), "the view is the session's");
         if keys.len() < 2 {
             return self.view_key_by_key(caller, keys, consistency).await;
@@ -154,7 +186,8 @@ impl Session<'_> {
         keys: Vec<(Key, Need)>,
         consistency: Consistency,
     ) -> Result<View, ServiceError> {
-        let ((keys, projection), mut view) = (self.readable(keys), View::new(self, Arc::clone(caller)));
+        let ((keys, projection), mut view) =
+            (self.readable(keys), View::new(self, Arc::clone(caller)));
         for key in &keys {
             match self.store.read(key, projection, consistency).await {
                 Ok(entry) => view.insert(key, entry),
@@ -169,8 +202,13 @@ impl Session<'_> {
 
     /// Each key once that the caller may read, and what is needed of them.
     fn readable(&self, keys: Vec<(Key, Need)>) -> (Vec<Key>, Projection) {
-        let projection = if keys.iter().any(|(_, need)| *need == Need::Value) { Projection::Full } else { Projection::Header };
-        let mut keys: Vec<Key> = keys.into_iter().map(|(key, _)| key).filter(|key| self.caller.may_read(key)).collect();
+        let projection = if keys.iter().any(|(_, need)| *need == Need::Value) {
+            Projection::Full
+        } else {
+            Projection::Header
+        };
+        let mut keys: Vec<Key> =
+            keys.into_iter().map(|(key, _)| key).filter(|key| self.caller.may_read(key)).collect();
         keys.sort_unstable();
         keys.dedup();
         (keys, projection)
@@ -183,7 +221,9 @@ struct Closure<F, T> {
     reply: oneshot::Sender<Result<Option<T>, ServiceError>>,
 }
 
-impl<T: Send, E: Send, F: FnMut(&mut View) -> Result<T, E> + Send> Work for Closure<F, Result<T, E>> {
+impl<T: Send, E: Send, F: FnMut(&mut View) -> Result<T, E> + Send> Work
+    for Closure<F, Result<T, E>>
+{
     fn run(&mut self, view: &mut View) -> bool {
         // The result of an earlier try may hold memory.
         self.result = None;

@@ -67,9 +67,15 @@ impl Slot {
             Some(None) => Mutation::Delete,
             Some(Some(Content { bytes, media_type, ttl })) => {
                 let value = Value::new(bytes.clone(), media_type).unwrap_or_else(|_| bytes.into());
-                let kept = header.filter(|_| self.dependence == Dependence::Revision).and_then(|header| header.expires_at);
+                let kept = header
+                    .filter(|_| self.dependence == Dependence::Revision)
+                    .and_then(|header| header.expires_at);
                 // An update needs no deadline, which a leader of an earlier version does not read.
-                if ttl.is_some() && ttl == kept.map(Ttl::until) { Mutation::Update { value } } else { Mutation::Put { value, ttl } }
+                if ttl.is_some() && ttl == kept.map(Ttl::until) {
+                    Mutation::Update { value }
+                } else {
+                    Mutation::Put { value, ttl }
+                }
             }
         };
         Some(Item { key: self.key, mutation, condition })

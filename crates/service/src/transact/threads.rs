@@ -35,7 +35,8 @@ pub(super) struct Threads {
 
 impl Default for Threads {
     fn default() -> Self {
-        let pool = |threads, on_timeout| Pool { permits: Arc::new(Semaphore::new(threads)), on_timeout };
+        let pool =
+            |threads, on_timeout| Pool { permits: Arc::new(Semaphore::new(threads)), on_timeout };
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         Self {
             blocking: pool(TRANSACTION_THREADS, Reason::WriteQueueTimeout),
@@ -64,7 +65,10 @@ pub(super) struct Thread(OwnedSemaphorePermit);
 
 impl Thread {
     /// The thread counts against its pool until the work ends, even if this future is dropped earlier.
-    pub(super) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, ServiceError> {
+    pub(super) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ServiceError> {
         let Self(permit) = self;
         let running = tokio::task::spawn_blocking(move || {
             let _permit = permit;

@@ -6,7 +6,8 @@ use std::{collections::HashMap, sync::Arc, time::Instant};
 use bytes::Bytes;
 use kvstore_storage::{Budget, Held, Reason, Reservation, Store, StoreError};
 use kvstore_types::{
-    Consistency, Entry, Item, Key, Mutation, Page, Projection, RangeQuery, Revision, Timestamp, Ttl, WriteBatch,
+    Consistency, Entry, Item, Key, Mutation, Page, Projection, RangeQuery, Revision, Timestamp,
+    Ttl, WriteBatch,
     limits::{BATCH_ITEMS_MAX, INLINE_VALUE_BYTES_MAX},
 };
 use tokio::runtime::Handle;
@@ -80,7 +81,10 @@ impl View {
             budget: service.budget().clone(),
             value_bytes_max: service.limits().value_bytes_max,
             written_bytes: 0,
-            written_bytes_max: service.limits().body_bytes_max.max(service.limits().value_bytes_max),
+            written_bytes_max: service
+                .limits()
+                .body_bytes_max
+                .max(service.limits().value_bytes_max),
             is_full: false,
             caller,
             now: service.store_time(),
@@ -120,7 +124,9 @@ impl View {
     #[must_use]
     pub fn is_heavy(&self, steps: usize) -> bool {
         let bytes = self.bytes_read();
-        bytes > INLINE_READ_BYTES_MAX || steps.saturating_mul(bytes.saturating_add(steps.saturating_mul(64))) > INLINE_WORK_BYTES_MAX
+        bytes > INLINE_READ_BYTES_MAX
+            || steps.saturating_mul(bytes.saturating_add(steps.saturating_mul(64)))
+                > INLINE_WORK_BYTES_MAX
     }
 
     /// Reads a key. With [`Projection::Header`] the bytes may be left out.
@@ -139,7 +145,11 @@ impl View {
     pub fn value_len(&mut self, key: &Key) -> Result<Option<u64>, ViewError> {
         let Some(content) = self.get(key, Projection::Header)? else { return Ok(None) };
         let (_, slot) = self.slot(key)?;
-        Ok(Some(slot.entry().filter(|_| slot.change.is_none()).map_or(content.bytes.len() as u64, |entry| entry.header.value_len)))
+        Ok(Some(
+            slot.entry()
+                .filter(|_| slot.change.is_none())
+                .map_or(content.bytes.len() as u64, |entry| entry.header.value_len),
+        ))
     }
 
     /// Whether a key is there, for a caller with this right: conditional writes show as much without the right to read.
@@ -164,7 +174,11 @@ impl View {
     ///
     /// # Errors
     /// See [`ViewError`].
-    pub fn is_unchanged(&mut self, key: &Key, revision: Option<Revision>) -> Result<bool, ViewError> {
+    pub fn is_unchanged(
+        &mut self,
+        key: &Key,
+        revision: Option<Revision>,
+    ) -> Result<bool, ViewError> {
         self.get(key, Projection::Header)?;
         let (_, slot) = self.slot(key)?;
         Ok(slot.change.is_none() && slot.entry().map(|entry| entry.header.revision) == revision)
@@ -186,9 +200,11 @@ impl View {
     /// See [`ViewError`].
     pub fn publish(&mut self, channel: &Channel, payload: Bytes) -> Result<(), ViewError> {
         self.caller.check_key(Right::Write, channel.permission_key())?;
-        let key = channel.message_key(self.slots.len()).filter(|_| self.slots.len() < BATCH_ITEMS_MAX);
+        let key =
+            channel.message_key(self.slots.len()).filter(|_| self.slots.len() < BATCH_ITEMS_MAX);
         self.is_full |= key.is_none();
-        let content = Content { bytes: self.admit(payload)?, media_type: None, ttl: messages::ttl() };
+        let content =
+            Content { bytes: self.admit(payload)?, media_type: None, ttl: messages::ttl() };
         self.change(&key.ok_or(ViewError::TooManyKeys)?, Some(content))
     }
 
@@ -222,7 +238,11 @@ impl View {
             self.is_full = true;
             let limit = self.budget.limit() / 4 * 3;
             let is_too_large = (self.bytes_read() + self.written_bytes + bytes) as u64 > limit;
-            if is_too_large { StoreError::TooLarge { limit }.into() } else { Reason::MemoryFull.into() }
+            if is_too_large {
+                StoreError::TooLarge { limit }.into()
+            } else {
+                Reason::MemoryFull.into()
+            }
         })
     }
 
@@ -230,14 +250,18 @@ impl View {
     ///
     /// # Errors
     /// Those of the step.
-    pub fn atomically<T, E>(&mut self, step: impl FnOnce(&mut Self) -> Result<T, E>) -> Result<T, E> {
+    pub fn atomically<T, E>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<T, E>,
+    ) -> Result<T, E> {
         self.savepoints.push(HashMap::new());
         let result = step(self);
         for (place, before) in self.savepoints.pop().unwrap_or_default() {
             match (&result, self.savepoints.last_mut(), self.slots.get_mut(place)) {
                 (Ok(_), Some(outer), _) => drop(outer.entry(place).or_insert(before)),
                 (Err(_), _, Some(slot)) => {
-                    self.written_bytes = self.written_bytes - bytes_of(slot.change.as_ref()) + bytes_of(before.as_ref());
+                    self.written_bytes = self.written_bytes - bytes_of(slot.change.as_ref())
+                        + bytes_of(before.as_ref());
                     slot.change = before;
                 }
                 _ => {}
@@ -251,12 +275,25 @@ impl View {
     ///
     /// # Errors
     /// See [`ViewError`].
-    pub fn list(&mut self, query: &RangeQuery, mut show: impl FnMut(&Key, &Content)) -> Result<Option<Key>, ViewError> {
+    pub fn list(
+        &mut self,
+        query: &RangeQuery,
+        mut show: impl FnMut(&Key, &Content),
+    ) -> Result<Option<Key>, ViewError> {
         self.caller.check_range(Right::Read, &query.range)?;
         let store = Arc::clone(&self.store);
-        let Held { value: Page { entries, next, .. }, share: _share } = self.wait(read_page(&*store, query, Consistency::Linearizable))?;
-        let is_changed = |key| self.places.get(key).and_then(|place| self.slots.get(*place)).is_some_and(|slot| slot.change.is_some());
-        entries.iter().filter(|entry| !is_changed(&entry.key)).for_each(|entry| show(&entry.key, &Content::of(entry)));
+        let Held { value: Page { entries, next, .. }, share: _share } =
+            self.wait(read_page(&*store, query, Consistency::Linearizable))?;
+        let is_changed = |key| {
+            self.places
+                .get(key)
+                .and_then(|place| self.slots.get(*place))
+                .is_some_and(|slot| slot.change.is_some())
+        };
+        entries
+            .iter()
+            .filter(|entry| !is_changed(&entry.key))
+            .for_each(|entry| show(&entry.key, &Content::of(entry)));
         let is_on_page = |key: &Key| {
             query.range.contains(key)
                 && !messages::is_reserved(key.as_str())
@@ -283,8 +320,10 @@ impl View {
     /// The keys of a batch whose conditions do not hold for the entries in this view.
     pub(super) fn failed_conditions(&self, batch: &WriteBatch) -> impl Iterator<Item = Key> {
         let fails = |item: &&Item| {
-            let entry = self.places.get(&item.key).and_then(|index| self.slots.get(*index)?.entry());
-            item.condition.is_some_and(|condition| !condition.holds(entry.map(|entry| &entry.header)))
+            let entry =
+                self.places.get(&item.key).and_then(|index| self.slots.get(*index)?.entry());
+            item.condition
+                .is_some_and(|condition| !condition.holds(entry.map(|entry| &entry.header)))
         };
         batch.items().iter().filter(fails).map(|item| item.key.clone())
     }
@@ -294,7 +333,8 @@ impl View {
     pub(super) fn into_batch(self) -> Option<WriteBatch> {
         let is_snapshot = self.slots.len() == self.snapshot_keys;
         let items: Vec<Item> = self.slots.into_iter().filter_map(Slot::into_item).collect();
-        let needs_nothing = (is_snapshot || items.len() == 1) && items.iter().all(|item| item.mutation == Mutation::Check);
+        let needs_nothing = (is_snapshot || items.len() == 1)
+            && items.iter().all(|item| item.mutation == Mutation::Check);
         if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() }
     }
 
@@ -311,7 +351,9 @@ impl View {
         }
         self.is_full |= place == self.slots.len();
         let slot = self.slots.get_mut(place).ok_or(ViewError::TooManyKeys)?;
-        if std::mem::replace(&mut slot.last_job, self.job) != self.job && !messages::is_reserved(key.as_str()) {
+        if std::mem::replace(&mut slot.last_job, self.job) != self.job
+            && !messages::is_reserved(key.as_str())
+        {
             self.usage.keys.push(key.clone());
         }
         Ok((place, slot))
@@ -338,7 +380,8 @@ impl View {
     fn change(&mut self, key: &Key, change: Change) -> Result<(), ViewError> {
         let (written_bytes, limit) = (self.written_bytes, self.written_bytes_max);
         let (place, slot) = self.slot(key)?;
-        let written_bytes = written_bytes - bytes_of(slot.change.as_ref()) + bytes_of(Some(&change));
+        let written_bytes =
+            written_bytes - bytes_of(slot.change.as_ref()) + bytes_of(Some(&change));
         if written_bytes > limit {
             self.is_full = true;
             return Err(ViewError::TooManyBytes(limit));
@@ -351,7 +394,12 @@ impl View {
         Ok(())
     }
 
-    fn content(&mut self, key: &Key, projection: Projection, dependence: Dependence) -> Result<Option<Content>, ViewError> {
+    fn content(
+        &mut self,
+        key: &Key,
+        projection: Projection,
+        dependence: Dependence,
+    ) -> Result<Option<Content>, ViewError> {
         self.usage.has_read = true;
         let (_, slot) = self.slot(key)?;
         if let Some(change) = &slot.change {
@@ -359,11 +407,13 @@ impl View {
         }
         let lacks_value = |entry: &Entry| projection == Projection::Full && entry.value.is_none();
         if slot.stored.as_ref().is_none_or(|stored| stored.as_ref().is_some_and(lacks_value)) {
-            let revision = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.header.revision);
+            let revision =
+                |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.header.revision);
             let before = slot.stored.as_ref().map(revision);
             let store = Arc::clone(&self.store);
             let entry = self.wait(store.read(key, projection, Consistency::Linearizable))?;
-            self.torn.extend(before.filter(|before| *before != revision(&entry)).map(|_| key.clone()));
+            self.torn
+                .extend(before.filter(|before| *before != revision(&entry)).map(|_| key.clone()));
             self.slot(key)?.1.stored = Some(entry);
         }
         let (_, slot) = self.slot(key)?;
@@ -371,10 +421,15 @@ impl View {
         Ok(slot.entry().map(Content::of))
     }
 
-    fn wait<T>(&mut self, read: impl Future<Output = Result<T, StoreError>>) -> Result<T, ServiceError> {
+    fn wait<T>(
+        &mut self,
+        read: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, ServiceError> {
         let result = match &self.runtime {
             Some(runtime) => runtime.block_on(read),
-            None => Err(StoreError::NotSupported("a key that was not declared, in a transaction that may not block")),
+            None => Err(StoreError::NotSupported(
+                "a key that was not declared, in a transaction that may not block",
+            )),
         };
         result.map_err(|error| self.failure.insert(error.into()).clone())
     }

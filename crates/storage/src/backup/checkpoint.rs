@@ -26,7 +26,11 @@ impl Checkpoint {
     ///
     /// # Errors
     /// Those of `write`, or [`StoreError::Checkpoint`].
-    pub fn make(folder: &Path, identity: String, write: impl FnOnce(&Path) -> Result<Position, StoreError>) -> Result<Self, StoreError> {
+    pub fn make(
+        folder: &Path,
+        identity: String,
+        write: impl FnOnce(&Path) -> Result<Position, StoreError>,
+    ) -> Result<Self, StoreError> {
         let failed = |error: &dyn std::fmt::Display| StoreError::Checkpoint(error.to_string());
         create_private_dir(folder).map_err(|error| failed(&error))?;
         let name = getrandom::u64().map_err(|error| failed(&error))?;
@@ -70,7 +74,10 @@ fn list(dir: &Path) -> io::Result<Vec<BackupFile>> {
     let mut files = Vec::new();
     for file in fs::read_dir(dir)? {
         let file = file?;
-        let name = file.file_name().into_string().map_err(|name| io::Error::other(format!("a file is named {name:?}")))?;
+        let name = file
+            .file_name()
+            .into_string()
+            .map_err(|name| io::Error::other(format!("a file is named {name:?}")))?;
         files.push(BackupFile { name, bytes: file.metadata()?.len() });
     }
     files.sort_by(|a, b| a.name.cmp(&b.name));
@@ -87,7 +94,9 @@ impl Drop for Removed {
             match fs::remove_dir_all(&dir) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => tracing::warn!(path = %dir.display(), %error, "a copy could not be removed; the next start will"),
+                Err(error) => {
+                    tracing::warn!(path = %dir.display(), %error, "a copy could not be removed; the next start will")
+                }
             }
         }
     }

@@ -8,7 +8,9 @@ use std::{
 };
 
 use kvstore_types::{
-    backup::{BackupFile, BackupFormatError, Checksum, FOLDER, MANIFEST, Manifest, SUMS, Summing, Sums},
+    backup::{
+        BackupFile, BackupFormatError, Checksum, FOLDER, MANIFEST, Manifest, SUMS, Summing, Sums,
+    },
     limits::{BACKUP_LIST_BYTES_MAX, BACKUP_PIECE_BYTES},
 };
 
@@ -74,17 +76,23 @@ impl BackupDir {
             BackupFormatError::Damaged(reason) => BackupError::Damaged(reason),
             reason => BackupError::Format { path: root.to_owned(), reason },
         };
-        let text = read_list(&root.join(MANIFEST))?
-            .ok_or_else(|| format(BackupFormatError::NotABackup(format!("there is no {MANIFEST} in it"))))?;
+        let text = read_list(&root.join(MANIFEST))?.ok_or_else(|| {
+            format(BackupFormatError::NotABackup(format!("there is no {MANIFEST} in it")))
+        })?;
         let manifest = Manifest::parse(&text).map_err(format)?;
-        let sums = read_list(&root.join(SUMS))?
-            .ok_or_else(|| BackupError::Damaged(format!("{SUMS} is missing, so the backup was cut short or taken apart")))?;
+        let sums = read_list(&root.join(SUMS))?.ok_or_else(|| {
+            BackupError::Damaged(format!(
+                "{SUMS} is missing, so the backup was cut short or taken apart"
+            ))
+        })?;
         let sums = Sums::parse(&sums).map_err(format)?;
         let backup = Self { root: root.to_owned(), manifest, sums };
         let mut summing = Summing::default();
         summing.update(&text);
         backup.compare(MANIFEST, summing.finish()).map_err(|error| match error {
-            BackupError::Damaged(reason) => BackupError::Damaged(format!("{reason}: it was changed, or is another backup's")),
+            BackupError::Damaged(reason) => {
+                BackupError::Damaged(format!("{reason}: it was changed, or is another backup's"))
+            }
             error => error,
         })?;
         Ok(backup)
@@ -97,7 +105,8 @@ impl BackupDir {
             Ok(()) if file.bytes <= SMALL_BYTES => self.read(file, &mut |_| {}, &mut |_| Ok(())),
             looked => looked,
         };
-        let faults: Vec<_> = self.manifest.files.iter().filter_map(|file| look(file).err()).collect();
+        let faults: Vec<_> =
+            self.manifest.files.iter().filter_map(|file| look(file).err()).collect();
         let count = faults.len();
         let Some(first) = faults.into_iter().next() else { return Ok(()) };
         match first {
@@ -124,7 +133,11 @@ impl BackupDir {
     /// Reads every file and compares its checksum. `progress` is told the bytes of each piece. Gives what is wrong with each file that
     /// is not as it was written, or can't be read.
     pub fn verify(&self, progress: &mut dyn FnMut(u64)) -> Vec<BackupError> {
-        self.manifest.files.iter().filter_map(|file| self.read(file, progress, &mut |_| Ok(())).err()).collect()
+        self.manifest
+            .files
+            .iter()
+            .filter_map(|file| self.read(file, progress, &mut |_| Ok(())).err())
+            .collect()
     }
 
     /// Copies every file into a directory, compares its checksum on the way, and waits until it is on disk.
@@ -146,8 +159,15 @@ impl BackupDir {
         let path = self.root.join(file.path());
         match fs::metadata(&path) {
             Ok(found) if found.len() == file.bytes => Ok(()),
-            Ok(found) => Err(BackupError::Damaged(format!("{} has {} bytes, not {}", path.display(), found.len(), file.bytes))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(BackupError::Damaged(format!("{} is missing", path.display()))),
+            Ok(found) => Err(BackupError::Damaged(format!(
+                "{} has {} bytes, not {}",
+                path.display(),
+                found.len(),
+                file.bytes
+            ))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(BackupError::Damaged(format!("{} is missing", path.display())))
+            }
             Err(source) => Err(BackupError::Read { path, source }),
         }
     }
@@ -181,9 +201,10 @@ impl BackupDir {
     fn compare(&self, path: &str, found: Checksum) -> Result<(), BackupError> {
         match self.sums.get(path) {
             Some(expected) if expected == found => Ok(()),
-            Some(_) => {
-                Err(BackupError::Damaged(format!("{} does not have the checksum that it was written with", self.root.join(path).display())))
-            }
+            Some(_) => Err(BackupError::Damaged(format!(
+                "{} does not have the checksum that it was written with",
+                self.root.join(path).display()
+            ))),
             None => Err(BackupError::Damaged(format!("{SUMS} has no checksum of {path}"))),
         }
     }
@@ -193,13 +214,20 @@ fn read_list(path: &Path) -> Result<Option<Vec<u8>>, BackupError> {
     let failed = |source| BackupError::Read { path: path.to_owned(), source };
     let file = match File::open(path) {
         Ok(file) => file,
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => return Ok(None),
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
+        {
+            return Ok(None);
+        }
         Err(error) => return Err(failed(error)),
     };
     let mut bytes = Vec::new();
     file.take(BACKUP_LIST_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > BACKUP_LIST_BYTES_MAX {
-        return Err(BackupError::Damaged(format!("{} is longer than {BACKUP_LIST_BYTES_MAX} bytes", path.display())));
+        return Err(BackupError::Damaged(format!(
+            "{} is longer than {BACKUP_LIST_BYTES_MAX} bytes",
+            path.display()
+        )));
     }
     Ok(Some(bytes))
 }

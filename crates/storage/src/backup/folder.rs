@@ -59,7 +59,9 @@ impl BackupFolder {
     /// The backups that have all their files, the newest first: by what is in them, since a clock can be set back.
     pub fn whole(&self) -> Result<Vec<DatedBackup>, BackupError> {
         let found = self.list("")?.into_iter().filter_map(|(path, begun)| {
-            let backup = BackupDir::open(&path).ok().filter(|backup| backup.manifest().identity == self.identity)?;
+            let backup = BackupDir::open(&path)
+                .ok()
+                .filter(|backup| backup.manifest().identity == self.identity)?;
             Some(DatedBackup { path, begun, revision: backup.manifest().revision() })
         });
         let mut whole: Vec<_> = found.collect();
@@ -90,7 +92,10 @@ impl BackupFolder {
         }
         let partial = target.with_extension(PARTIAL);
         // It holds everything that the store does: nobody else may read it.
-        DirBuilder::new().mode(0o700).create(&partial).map_err(|error| self.refused(&format!("it can't be written: {error}")))?;
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&partial)
+            .map_err(|error| self.refused(&format!("it can't be written: {error}")))?;
         Ok(NewBackup { partial, target })
     }
 
@@ -99,9 +104,19 @@ impl BackupFolder {
         let whole = self.whole()?;
         let others = whole.iter().map(|backup| &*backup.path).filter(|path| *path != newest);
         let kept: Vec<_> = others.take(keep.saturating_sub(1)).chain([newest]).collect();
-        let Some(cut) = whole.iter().filter(|backup| !kept.contains(&&*backup.path)).map(|backup| backup.begun).max() else { return Ok(0) };
+        let Some(cut) = whole
+            .iter()
+            .filter(|backup| !kept.contains(&&*backup.path))
+            .map(|backup| backup.begun)
+            .max()
+        else {
+            return Ok(0);
+        };
         // One that has lost files since goes with those of its time.
-        let old = self.list("")?.into_iter().filter(|(path, begun)| *begun <= cut && !kept.contains(&&**path));
+        let old = self
+            .list("")?
+            .into_iter()
+            .filter(|(path, begun)| *begun <= cut && !kept.contains(&&**path));
         Ok(old.filter(|(path, _)| remove(path)).count())
     }
 
@@ -139,7 +154,8 @@ impl BackupFolder {
             let file = file.map_err(failed)?;
             let path = file.path();
             let begun = path.file_stem().and_then(|name| self.parse(name.to_str()?));
-            let is_ours = path.extension().unwrap_or_default() == extension && file.file_type().is_ok_and(|kind| kind.is_dir());
+            let is_ours = path.extension().unwrap_or_default() == extension
+                && file.file_type().is_ok_and(|kind| kind.is_dir());
             found.extend(begun.filter(|_| is_ours).map(|begun| (path, begun)));
         }
         Ok(found)
@@ -164,7 +180,8 @@ impl BackupFolder {
 /// Removes a backup. Its name goes first: what is left of it can't be taken for a whole one.
 fn remove(path: &Path) -> bool {
     let partial = path.with_extension(PARTIAL);
-    let removed = if partial == path { Ok(()) } else { fs::rename(path, &partial) }.and_then(|()| fs::remove_dir_all(&partial));
+    let removed = if partial == path { Ok(()) } else { fs::rename(path, &partial) }
+        .and_then(|()| fs::remove_dir_all(&partial));
     if let Err(error) = &removed {
         tracing::warn!(path = %path.display(), %error, "an old backup could not be removed, or one that was cut short");
     }
@@ -195,7 +212,8 @@ impl NewBackup {
         step: &mut dyn FnMut(u64) -> io::Result<()>,
     ) -> Result<(), BackupError> {
         let mut left = manifest.bytes();
-        self.check_room(left, floor_bytes).map_err(|source| BackupError::Write { path: self.partial.clone(), source })?;
+        self.check_room(left, floor_bytes)
+            .map_err(|source| BackupError::Write { path: self.partial.clone(), source })?;
         write_entries(&self.partial, manifest, open, &mut |written| {
             left = left.saturating_sub(written);
             // Others write to the disk meanwhile.
@@ -212,13 +230,16 @@ impl NewBackup {
         }
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
         let (free, left, floor) = (mib(free), mib(left), mib(floor_bytes));
-        let reason = format!("its disk has {free} MiB free, and the backup needs {left} MiB more; {floor} MiB stay free");
+        let reason = format!(
+            "its disk has {free} MiB free, and the backup needs {left} MiB more; {floor} MiB stay free"
+        );
         Err(io::Error::new(io::ErrorKind::StorageFull, reason))
     }
 
     /// Gives it its name, and the path of that.
     pub fn finish(self) -> Result<PathBuf, BackupError> {
-        publish_backup(&self.partial, &self.target).map_err(|source| BackupError::Write { path: self.target.clone(), source })?;
+        publish_backup(&self.partial, &self.target)
+            .map_err(|source| BackupError::Write { path: self.target.clone(), source })?;
         Ok(self.target.clone())
     }
 }

@@ -36,7 +36,8 @@ pub fn lies_within(path: &Path) -> Option<Within> {
 fn is_data_dir(dir: &Path) -> bool {
     const START: &[u8] = b"kvstore format ";
     let mut start = Vec::new();
-    let read = File::open(dir.join("IDENTITY")).and_then(|file| file.take(START.len() as u64).read_to_end(&mut start));
+    let read = File::open(dir.join("IDENTITY"))
+        .and_then(|file| file.take(START.len() as u64).read_to_end(&mut start));
     read.is_ok() && start == START
 }
 

@@ -32,24 +32,38 @@ pub(super) fn write_entries<R: Read>(
     fs::create_dir(&folder).map_err(|source| BackupError::Write { path: folder, source })?;
     for file in &manifest.files {
         let path = dir.join(file.path());
-        let contents = open(file).map_err(|source| BackupError::Read { path: file.name.clone().into(), source })?;
+        let contents = open(file)
+            .map_err(|source| BackupError::Read { path: file.name.clone().into(), source })?;
         sums.add(file.path(), write_file(&path, contents, file.bytes, step)?);
     }
     let sums = sums.to_text();
     write_file(&dir.join(SUMS), sums.as_bytes(), sums.len() as u64, step).map(drop)
 }
 
-fn write_file(path: &Path, contents: impl Read, bytes: u64, step: &mut dyn FnMut(u64) -> io::Result<()>) -> Result<Checksum, BackupError> {
+fn write_file(
+    path: &Path,
+    contents: impl Read,
+    bytes: u64,
+    step: &mut dyn FnMut(u64) -> io::Result<()>,
+) -> Result<Checksum, BackupError> {
     let mut summing = Summing::default();
     let written = copy(path, contents.take(bytes), &mut summing, step);
     match written {
         Ok(written) if written == bytes => Ok(summing.finish()),
-        Ok(written) => Err(BackupError::Damaged(format!("{} ended after {written} of {bytes} bytes", path.display()))),
+        Ok(written) => Err(BackupError::Damaged(format!(
+            "{} ended after {written} of {bytes} bytes",
+            path.display()
+        ))),
         Err(source) => Err(BackupError::Write { path: path.to_owned(), source }),
     }
 }
 
-fn copy(path: &Path, mut from: impl Read, summing: &mut Summing, step: &mut dyn FnMut(u64) -> io::Result<()>) -> io::Result<u64> {
+fn copy(
+    path: &Path,
+    mut from: impl Read,
+    summing: &mut Summing,
+    step: &mut dyn FnMut(u64) -> io::Result<()>,
+) -> io::Result<u64> {
     let mut to = File::create_new(path)?;
     let mut piece = vec![0; BACKUP_PIECE_BYTES];
     let (mut written, mut unsynced) = (0, 0);
@@ -77,7 +91,8 @@ fn copy(path: &Path, mut from: impl Read, summing: &mut Summing, step: &mut dyn 
 
 /// Gives a backup its name, once the names in it are on disk.
 pub fn publish_backup(partial: &Path, dir: &Path) -> io::Result<()> {
-    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let parent =
+        dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let sync = |dir: &Path| File::open(dir)?.sync_all();
     sync(&partial.join(FOLDER))?;
     sync(partial)?;

@@ -29,7 +29,10 @@ impl Columns {
             value.write(&mut line);
             let Content::Document(document) = Line::parse(&line)?.content else { continue };
             for (name, _) in Members::of(&document).unwrap_or_default().0 {
-                if self.names.len() < EXPORT_COLUMNS_MAX && !self.positions.contains_key(&name) && fits_header(&name) {
+                if self.names.len() < EXPORT_COLUMNS_MAX
+                    && !self.positions.contains_key(&name)
+                    && fits_header(&name)
+                {
                     self.positions.insert(name.clone(), self.names.len());
                     self.names.push(name);
                 }
@@ -49,5 +52,8 @@ impl Columns {
 
 /// An import trims names, and finds the header among lines.
 fn fits_header(name: &str) -> bool {
-    !name.is_empty() && name.len() <= EXPORT_COLUMN_NAME_BYTES_MAX && name.trim() == name && !name.contains(['\r', '\n', '\0'])
+    !name.is_empty()
+        && name.len() <= EXPORT_COLUMN_NAME_BYTES_MAX
+        && name.trim() == name
+        && !name.contains(['\r', '\n', '\0'])
 }

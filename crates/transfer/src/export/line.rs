@@ -34,16 +34,21 @@ struct WireLine<'a> {
 
 impl Line {
     pub(super) fn parse(line: &[u8]) -> anyhow::Result<Self> {
-        let WireLine { key, value, encoding, content_type, expires_at } = serde_json::from_slice(line).context(NO_ENTRY)?;
-        let is_document = content_type.as_deref() == Some(MediaType::JSON) || !value.get().starts_with('"');
+        let WireLine { key, value, encoding, content_type, expires_at } =
+            serde_json::from_slice(line).context(NO_ENTRY)?;
+        let is_document =
+            content_type.as_deref() == Some(MediaType::JSON) || !value.get().starts_with('"');
         let text = || serde_json::from_str::<String>(value.get()).context(NO_ENTRY);
         let content = match (is_document, encoding) {
             (true, None) => Content::Document(value.get().to_owned()),
-            (true, Some(_)) => Content::Document(String::from_utf8(STANDARD.decode(text()?).context(NO_ENTRY)?).context(NO_ENTRY)?),
+            (true, Some(_)) => Content::Document(
+                String::from_utf8(STANDARD.decode(text()?).context(NO_ENTRY)?).context(NO_ENTRY)?,
+            ),
             (false, None) => Content::Text(text()?),
             (false, Some(_)) => Content::Base64(text()?),
         };
-        let content_type = if is_document { Some(MediaType::JSON.to_owned()) } else { content_type };
+        let content_type =
+            if is_document { Some(MediaType::JSON.to_owned()) } else { content_type };
         Ok(Self { key, content, content_type, expires_at })
     }
 }
@@ -51,7 +56,8 @@ impl Line {
 /// Appends a line. A document that is base64 in it, for its line breaks, is written without them.
 pub(super) fn write_compact(line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
     if memchr::memmem::find(line, b"\"encoding\":").is_some()
-        && let Line { key, content: Content::Document(document), content_type, expires_at } = Line::parse(line)?
+        && let Line { key, content: Content::Document(document), content_type, expires_at } =
+            Line::parse(line)?
     {
         let more = [("content_type", content_type), ("expires_at", expires_at)];
         let more = more.into_iter().filter_map(|(name, text)| Some((name, json::string(&text?))));

@@ -34,7 +34,10 @@ use self::{
     state::{Plan, Reached},
     table::Table,
 };
-use crate::{amount::Total, compression::Compression, frontend::Frontend, retry::Outage, table::Dialect, wording};
+use crate::{
+    amount::Total, compression::Compression, frontend::Frontend, retry::Outage, table::Dialect,
+    wording,
+};
 
 /// The options of an export. Call [`Export::validate`], [`Export::place`] and [`Export::run`] in that order.
 #[derive(Debug)]
@@ -80,8 +83,14 @@ impl Export {
     /// Fails if an option does not apply to the format.
     pub fn validate(&self) -> anyhow::Result<()> {
         let has_table_option = self.columns || self.bom || self.dialect != Dialect::default();
-        ensure!(self.format == Format::Csv || !has_table_option, "--columns, --delimiter, --decimal and --bom need --format csv");
-        ensure!(self.format != Format::Csv || !self.compact, "--compact is for lines of JSON; a table shows documents as they are");
+        ensure!(
+            self.format == Format::Csv || !has_table_option,
+            "--columns, --delimiter, --decimal and --bom need --format csv"
+        );
+        ensure!(
+            self.format != Format::Csv || !self.compact,
+            "--compact is for lines of JSON; a table shows documents as they are"
+        );
         Ok(())
     }
 
@@ -90,29 +99,56 @@ impl Export {
     /// # Errors
     /// Fails if the saved state is invalid. Later failures are returned in the inner result, and a failed request is a plain
     /// [`kvstore_client::ClientError`].
-    pub async fn run(&self, place: Place, client: Client, frontend: &dyn Frontend) -> anyhow::Result<(anyhow::Result<PassEnd>, Exported)> {
+    pub async fn run(
+        &self,
+        place: Place,
+        client: Client,
+        frontend: &dyn Frontend,
+    ) -> anyhow::Result<(anyhow::Result<PassEnd>, Exported)> {
         let Place { target, part, reached } = place;
         let after = reached.after()?;
         let progress = frontend.start_progress(Total::Unknown, reached.amount());
         let reached = Arc::new(Mutex::new(reached));
-        let query =
-            PageQuery { start: self.start.clone(), end: self.end.clone(), after, prefix: self.prefix.clone(), ..PageQuery::default() };
+        let query = PageQuery {
+            start: self.start.clone(),
+            end: self.end.clone(),
+            after,
+            prefix: self.prefix.clone(),
+            ..PageQuery::default()
+        };
         let (outage, client) = Outage::new(client, self.retry_for, progress.teller());
         let part = part.map(Arc::new);
-        let mut transfer = Transfer::new(client, query, frontend, outage, progress, Arc::clone(&reached), part.clone());
+        let mut transfer = Transfer::new(
+            client,
+            query,
+            frontend,
+            outage,
+            progress,
+            Arc::clone(&reached),
+            part.clone(),
+        );
         let ended = self.write(&mut transfer, target, reached).await;
         Ok((ended, Exported { reached: transfer.end().await, part }))
     }
 
-    async fn write(&self, transfer: &mut Transfer<'_>, target: Target, reached: Arc<Mutex<Reached>>) -> anyhow::Result<PassEnd> {
+    async fn write(
+        &self,
+        transfer: &mut Transfer<'_>,
+        target: Target,
+        reached: Arc<Mutex<Reached>>,
+    ) -> anyhow::Result<PassEnd> {
         if self.columns && reached.lock().columns.is_none() {
-            let (columns, PassEnd::Complete) = transfer.pass(Columns::default(), Columns::survey).await? else {
+            let (columns, PassEnd::Complete) =
+                transfer.pass(Columns::default(), Columns::survey).await?
+            else {
                 return Ok(PassEnd::Interrupted);
             };
             reached.lock().columns = Some(columns.names().to_vec());
         }
         let form = self.form(reached.lock().columns.clone());
-        let (sink, end) = transfer.pass(Sink::new(target, self.compression(), form, reached), Sink::write).await?;
+        let (sink, end) = transfer
+            .pass(Sink::new(target, self.compression(), form, reached), Sink::write)
+            .await?;
         spawn_blocking(move || sink.finish()).await.context("the thread that writes ended")??;
         Ok(end)
     }
@@ -134,9 +170,13 @@ impl Export {
 
     /// The options that an export which goes on must have too.
     fn layout(&self) -> String {
-        let flags = [(self.columns, " --columns"), (self.bom, " --bom"), (self.compact, " --compact")];
-        let mut layout: String = flags.into_iter().filter_map(|(is_given, flag)| is_given.then_some(flag)).collect();
-        layout.extend(self.dialect.delimiter.map(|sign| format!(" --delimiter {:?}", char::from(sign))));
+        let flags =
+            [(self.columns, " --columns"), (self.bom, " --bom"), (self.compact, " --compact")];
+        let mut layout: String =
+            flags.into_iter().filter_map(|(is_given, flag)| is_given.then_some(flag)).collect();
+        layout.extend(
+            self.dialect.delimiter.map(|sign| format!(" --delimiter {:?}", char::from(sign))),
+        );
         layout.extend(self.dialect.decimal.map(|decimal| format!(" --decimal {}", decimal.sign())));
         layout
     }
@@ -166,9 +206,15 @@ impl Export {
         };
         if is_device(file) {
             // It takes what it is given, and is there before.
-            ensure!(!self.resume, "{} is no file that could be gone on with; leave out --resume", file.display());
+            ensure!(
+                !self.resume,
+                "{} is no file that could be gone on with; leave out --resume",
+                file.display()
+            );
             let opened = OpenOptions::new().write(true).open(file);
-            return whole(Target::File(opened.with_context(|| format!("can't write {}", file.display()))?));
+            return whole(Target::File(
+                opened.with_context(|| format!("can't write {}", file.display()))?,
+            ));
         }
         let begin = match (self.resume, self.force) {
             (true, _) => Begin::Resume,
@@ -241,7 +287,9 @@ fn is_device(file: &Path) -> bool {
 /// How far an export came that broke off, and what can be done. What is of no use is removed.
 fn stopped(reached: &Reached, part: Option<&Part>) -> String {
     let entries = wording::entries(reached.entries);
-    let Some(part) = part else { return format!("the export stopped after {entries}; start it again") };
+    let Some(part) = part else {
+        return format!("the export stopped after {entries}; start it again");
+    };
     let reached = part.break_off(reached);
     if reached.entries == 0 {
         part.remove();

@@ -51,7 +51,13 @@ impl<'a> Transfer<'a> {
         part: Option<Arc<Part>>,
     ) -> Self {
         let query = PageQuery { page_entries_max: Some(FIRST_PAGE_ENTRIES), ..query };
-        Self { client, query, frontend, outage, watch: Watch { progress, reached, part, keeping: None, kept_at: Instant::now() } }
+        Self {
+            client,
+            query,
+            frontend,
+            outage,
+            watch: Watch { progress, reached, part, keeping: None, kept_at: Instant::now() },
+        }
     }
 
     /// Gives how far it came.
@@ -88,7 +94,8 @@ impl<'a> Transfer<'a> {
             };
             let sink: S = writing.await.context("the thread that writes ended")??;
             let Some(page) = page? else { return Ok((sink, end)) };
-            limit = (limit.saturating_mul(EXPORT_PAGE_BYTES) / page.bytes().max(1)).clamp(1, PAGE_ENTRIES_MAX);
+            limit = (limit.saturating_mul(EXPORT_PAGE_BYTES) / page.bytes().max(1))
+                .clamp(1, PAGE_ENTRIES_MAX);
             pages.limit(limit);
             writing = spawn_blocking(move || write(sink, &page));
         }
@@ -109,7 +116,9 @@ impl Watch {
     async fn tick(&mut self) -> anyhow::Result<()> {
         let reached = self.reached.lock().clone();
         self.progress.at(reached.amount());
-        let Some(part) = self.part.clone().filter(|_| self.kept_at.elapsed() >= KEEP_EVERY) else { return Ok(()) };
+        let Some(part) = self.part.clone().filter(|_| self.kept_at.elapsed() >= KEEP_EVERY) else {
+            return Ok(());
+        };
         if self.keeping.as_ref().is_some_and(|keeping| !keeping.is_finished()) {
             return Ok(());
         }

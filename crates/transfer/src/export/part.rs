@@ -39,14 +39,20 @@ pub(super) struct Part {
 
 impl Part {
     /// Makes a part, or goes on with the one that is there. Gives the file to write to, and how far it is.
-    pub(super) fn begin(file: &Path, begin: Begin, plan: Plan) -> anyhow::Result<(Self, File, Reached)> {
+    pub(super) fn begin(
+        file: &Path,
+        begin: Begin,
+        plan: Plan,
+    ) -> anyhow::Result<(Self, File, Reached)> {
         // A link stays: what it leads to is what gets replaced.
         let file = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
-        let (path, state_file) = (with_ending(&file, ".part"), ResumeFile::beside(&file, ".export-state"));
+        let (path, state_file) =
+            (with_ending(&file, ".part"), ResumeFile::beside(&file, ".export-state"));
         ensure!(!file.is_dir(), "{} is a directory; name a file in it", file.display());
         let is_there = fs::symlink_metadata(&file).is_ok();
         // Other programs name files so too.
-        let is_somebodys = fs::symlink_metadata(&path).is_ok_and(|found| found.len() > 0) && !state_file.path().exists();
+        let is_somebodys = fs::symlink_metadata(&path).is_ok_and(|found| found.len() > 0)
+            && !state_file.path().exists();
         ensure!(
             !is_somebodys || begin == Begin::Resume,
             "{} is no part of an export; move it away, or name another file than {}",
@@ -61,7 +67,11 @@ impl Part {
                     file.display(),
                     path.display()
                 );
-                ensure!(!is_there, "{} is there already; replace it with --force, or name another", file.display());
+                ensure!(
+                    !is_there,
+                    "{} is there already; replace it with --force, or name another",
+                    file.display()
+                );
                 ExportState::new(plan, false)
             }
             Begin::Replace => ExportState::new(plan, true),
@@ -73,9 +83,12 @@ impl Part {
             && let Ok(old) = fs::metadata(&file)
         {
             // Whoever may not read the old file may not read the new one either. Going on with it takes the right to write.
-            handle.set_permissions(Permissions::from_mode(old.permissions().mode() | 0o200)).with_context(named)?;
+            handle
+                .set_permissions(Permissions::from_mode(old.permissions().mode() | 0o200))
+                .with_context(named)?;
         }
-        let (reached, length) = (state.reached.clone(), handle.metadata().with_context(named)?.len());
+        let (reached, length) =
+            (state.reached.clone(), handle.metadata().with_context(named)?.len());
         ensure!(
             length >= reached.file_bytes,
             "{} has {length} bytes, fewer than {} that were written; begin again with --force in place of --resume",
@@ -83,7 +96,9 @@ impl Part {
             reached.file_bytes
         );
         let mut to = handle.try_clone().with_context(named)?;
-        to.set_len(reached.file_bytes).and_then(|()| to.seek(SeekFrom::Start(reached.file_bytes))).with_context(named)?;
+        to.set_len(reached.file_bytes)
+            .and_then(|()| to.seek(SeekFrom::Start(reached.file_bytes)))
+            .with_context(named)?;
         let part = Self { file, path, state_file, state: Mutex::new(state), handle };
         if let Err(error) = part.keep(&reached) {
             if reached == Reached::default() {
@@ -95,7 +110,13 @@ impl Part {
     }
 
     /// The state that an export left which broke off; a new one where there was none.
-    fn left_over(file: &Path, path: &Path, state_file: &ResumeFile, plan: Plan, is_there: bool) -> anyhow::Result<ExportState> {
+    fn left_over(
+        file: &Path,
+        path: &Path,
+        state_file: &ResumeFile,
+        plan: Plan,
+        is_there: bool,
+    ) -> anyhow::Result<ExportState> {
         let state = ExportState::load(state_file)?.filter(|_| path.exists());
         let Some(state) = state else {
             ensure!(
@@ -132,9 +153,12 @@ impl Part {
         let mut state = self.state.lock();
         let mut new = state.clone();
         new.reached = reached.clone();
-        self.state_file
-            .replace(&new)
-            .with_context(|| format!("can't write {}; make room, or export to another place", self.state_file.path().display()))?;
+        self.state_file.replace(&new).with_context(|| {
+            format!(
+                "can't write {}; make room, or export to another place",
+                self.state_file.path().display()
+            )
+        })?;
         *state = new;
         Ok(())
     }
@@ -157,14 +181,28 @@ impl Part {
     pub(super) fn become_whole(&self) -> anyhow::Result<()> {
         let replaces = self.state.lock().replaces;
         if !replaces && fs::symlink_metadata(&self.file).is_ok() {
-            bail!("{} came while it was exported; the whole export is in {}", self.file.display(), self.path.display());
+            bail!(
+                "{} came while it was exported; the whole export is in {}",
+                self.file.display(),
+                self.path.display()
+            );
         }
         if let Ok(old) = fs::metadata(&self.file) {
-            self.handle.set_permissions(old.permissions()).with_context(|| format!("can't write {}", self.path.display()))?;
+            self.handle
+                .set_permissions(old.permissions())
+                .with_context(|| format!("can't write {}", self.path.display()))?;
         }
-        let parent = self.file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        fs::rename(&self.path, &self.file)
-            .map_err(|error| anyhow!("the export is whole, and can't get its name ({error}); it is in {}", self.path.display()))?;
+        let parent = self
+            .file
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
+        fs::rename(&self.path, &self.file).map_err(|error| {
+            anyhow!(
+                "the export is whole, and can't get its name ({error}); it is in {}",
+                self.path.display()
+            )
+        })?;
         self.state_file.remove();
         File::open(parent)
             .and_then(|parent| parent.sync_all())
@@ -177,14 +215,26 @@ fn open(path: &Path) -> anyhow::Result<File> {
     let named = || format!("can't write {}", path.display());
     // A link would lead to what is not an export's.
     let flags = OFlags::NOFOLLOW.bits().cast_signed();
-    let handle = OpenOptions::new().write(true).create(true).truncate(false).custom_flags(flags).open(path).with_context(named)?;
+    let handle = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .custom_flags(flags)
+        .open(path)
+        .with_context(named)?;
     match handle.try_lock() {
-        Err(fs::TryLockError::WouldBlock) => bail!("another export writes to {}; wait for it, or name another file", path.display()),
+        Err(fs::TryLockError::WouldBlock) => {
+            bail!("another export writes to {}; wait for it, or name another file", path.display())
+        }
         // Some file systems have no locks. They are no reason not to export.
         Ok(()) | Err(fs::TryLockError::Error(_)) => {}
     }
     // An export that ended between the two has given the file its name.
-    let (opened, found) = (handle.metadata().with_context(named)?, fs::symlink_metadata(path).with_context(named)?);
-    ensure!((opened.dev(), opened.ino()) == (found.dev(), found.ino()), "another export has just ended; begin again");
+    let (opened, found) =
+        (handle.metadata().with_context(named)?, fs::symlink_metadata(path).with_context(named)?);
+    ensure!(
+        (opened.dev(), opened.ino()) == (found.dev(), found.ino()),
+        "another export has just ended; begin again"
+    );
     Ok(handle)
 }

@@ -66,7 +66,12 @@ pub(super) struct Sink {
 
 impl Sink {
     /// Appends at `reached`, and advances it after each piece.
-    pub(super) fn new(target: Target, compression: Compression, form: Form, reached: Arc<Mutex<Reached>>) -> Self {
+    pub(super) fn new(
+        target: Target,
+        compression: Compression,
+        form: Form,
+        reached: Arc<Mutex<Reached>>,
+    ) -> Self {
         let is_shown = matches!(&target, Target::Stdout(stdout) if stdout.is_terminal());
         let mut lines = Vec::new();
         if let Form::Rows(table) = &form
@@ -103,13 +108,19 @@ impl Sink {
                 )?;
             }
             Form::CompactValues => self.take_converted(page, write_compact)?,
-            Form::Rows(table) => self.take_converted(page, |line, out| table.write_row(line, out))?,
+            Form::Rows(table) => {
+                self.take_converted(page, |line, out| table.write_row(line, out))?
+            }
         }
         Ok(self)
     }
 
     /// Writes what `convert` makes of each entry's line.
-    fn take_converted(&mut self, page: &RawPage, convert: impl Fn(&[u8], &mut Vec<u8>) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    fn take_converted(
+        &mut self,
+        page: &RawPage,
+        convert: impl Fn(&[u8], &mut Vec<u8>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let (values, mut line) = (page.values()?, Vec::new());
         let write = |value: &PageValue<'_>, lines: &mut Vec<u8>| {
             line.clear();
@@ -125,7 +136,8 @@ impl Sink {
         mut write: impl FnMut(&T, &mut Vec<u8>) -> anyhow::Result<()>,
         key: impl Fn(&T) -> Result<Key, ClientError>,
     ) -> anyhow::Result<()> {
-        let piece_bytes = if self.compression == Compression::None { PIECE_BYTES } else { PACKED_PIECE_BYTES };
+        let piece_bytes =
+            if self.compression == Compression::None { PIECE_BYTES } else { PACKED_PIECE_BYTES };
         let mut last = None;
         for item in items {
             write(&item, &mut self.lines)?;
@@ -151,7 +163,9 @@ impl Sink {
                 self.target.write_all(shown.as_bytes()).map(|()| self.lines.len())
             }
             Compression::None => self.target.write_all(&self.lines).map(|()| self.lines.len()),
-            packs => packs.pack(&self.lines).and_then(|packed| self.target.write_all(&packed).map(|()| packed.len())),
+            packs => packs
+                .pack(&self.lines)
+                .and_then(|packed| self.target.write_all(&packed).map(|()| packed.len())),
         };
         let file_bytes = written.context(CANT_WRITE)? as u64;
         let mut reached = self.reached.lock();
@@ -171,13 +185,18 @@ impl Sink {
         }
         if self.reached.lock().file_bytes == 0 && self.compression != Compression::None {
             // An empty file would be no compressed file.
-            let empty = self.compression.pack(b"").and_then(|packed| self.target.write_all(&packed).map(|()| packed.len()));
+            let empty = self
+                .compression
+                .pack(b"")
+                .and_then(|packed| self.target.write_all(&packed).map(|()| packed.len()));
             self.reached.lock().file_bytes = empty.context(CANT_WRITE)? as u64;
         }
         match self.target {
             Target::File(file) => match file.sync_all() {
                 // A device or a pipe has nothing to bring anywhere.
-                Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(error).context(CANT_WRITE),
+                Err(error) if error.kind() != io::ErrorKind::InvalidInput => {
+                    Err(error).context(CANT_WRITE)
+                }
                 _ => Ok(()),
             },
             Target::Stdout(mut stdout) => stdout.flush().context(CANT_WRITE),

@@ -59,7 +59,10 @@ impl Reached {
     pub(super) fn after(&self) -> anyhow::Result<Option<Key>> {
         self.last_key
             .as_deref()
-            .map(|key| Key::new(key).context("the state of the export is damaged: begin again with --force"))
+            .map(|key| {
+                Key::new(key)
+                    .context("the state of the export is damaged: begin again with --force")
+            })
             .transpose()
     }
 }
@@ -97,7 +100,9 @@ impl ExportState {
 impl std::fmt::Display for Plan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.server)?;
-        for (flag, value) in [("--prefix", &self.prefix), ("--start", &self.start), ("--end", &self.end)] {
+        for (flag, value) in
+            [("--prefix", &self.prefix), ("--start", &self.start), ("--end", &self.end)]
+        {
             if let Some(value) = value {
                 write!(f, " {flag} {value:?}")?;
             }

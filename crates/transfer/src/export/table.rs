@@ -41,7 +41,12 @@ impl Table {
         let mut cells = vec!["key".to_owned()];
         cells.extend(self.members().iter().map(|name| {
             let lower = name.to_lowercase();
-            if lower == "key" || lower.starts_with(RESERVED) { GuardedCell::of_literal(name) } else { GuardedCell::of_text(name) }.text
+            if lower == "key" || lower.starts_with(RESERVED) {
+                GuardedCell::of_literal(name)
+            } else {
+                GuardedCell::of_text(name)
+            }
+            .text
         }));
         let prefix = if self.columns.is_some() { RESERVED } else { "" };
         cells.extend(LAST_COLUMNS.map(|name| format!("{prefix}{name}")));
@@ -61,8 +66,14 @@ impl Table {
             cells.resize(1 + self.members().len(), String::new());
             let content = survivable(content);
             cells.push(guard.value(&content, self.decimal));
-            cells.push(if matches!(content, Content::Base64(_)) { "base64".to_owned() } else { String::new() });
-            cells.push(guard.cell("content_type", GuardedCell::of_text(&content_type.unwrap_or_default())));
+            cells.push(if matches!(content, Content::Base64(_)) {
+                "base64".to_owned()
+            } else {
+                String::new()
+            });
+            cells.push(
+                guard.cell("content_type", GuardedCell::of_text(&content_type.unwrap_or_default())),
+            );
         }
         cells.push(expires_at.unwrap_or_default());
         cells.push(GuardedCell::of_json(&guard.words.join(" ")).text);
@@ -76,12 +87,15 @@ impl Table {
 
     /// The cells of a document's members, and its notes; `None` where they would not give the document again.
     fn member_cells(&self, content: &Content) -> Option<(Vec<String>, Option<String>)> {
-        let (Some(columns), Content::Document(document)) = (&self.columns, content) else { return None };
+        let (Some(columns), Content::Document(document)) = (&self.columns, content) else {
+            return None;
+        };
         let Members(members) = Members::of(document).filter(|members| !members.0.is_empty())?;
         let mut cells = vec![None; columns.names().len()];
         let mut notes = Vec::new();
         for (name, member) in &members {
-            let cell = member::write(member.get(), self.decimal).filter(|cell| !is_too_long(&cell.text))?;
+            let cell = member::write(member.get(), self.decimal)
+                .filter(|cell| !is_too_long(&cell.text))?;
             if cell.needs_note {
                 notes.push((name.as_str(), member.get()));
             }
@@ -90,12 +104,17 @@ impl Table {
             }
         }
         let notes = (!notes.is_empty()).then(|| json::object(notes));
-        (!notes.as_deref().is_some_and(is_too_long)).then(|| (cells.into_iter().map(Option::unwrap_or_default).collect(), notes))
+        (!notes.as_deref().is_some_and(is_too_long))
+            .then(|| (cells.into_iter().map(Option::unwrap_or_default).collect(), notes))
     }
 
     fn write(&self, cells: &[String], out: &mut Vec<u8>) {
         let mut builder = WriterBuilder::new();
-        builder.buffer_capacity(256).delimiter(self.delimiter).quote_style(QuoteStyle::Necessary).terminator(Terminator::CRLF);
+        builder
+            .buffer_capacity(256)
+            .delimiter(self.delimiter)
+            .quote_style(QuoteStyle::Necessary)
+            .terminator(Terminator::CRLF);
         let mut writer = builder.from_writer(out);
         // Writing to a Vec can't fail.
         let _ = writer.write_record(cells);
@@ -115,7 +134,14 @@ impl GuardColumn {
         if is_number(key) && is_plain(key) && !key.contains(['-', '.']) {
             return key.to_owned();
         }
-        let cell = self.cell("key", if key.trim() == key { GuardedCell::of_text(key) } else { GuardedCell::of_literal(key) });
+        let cell = self.cell(
+            "key",
+            if key.trim() == key {
+                GuardedCell::of_text(key)
+            } else {
+                GuardedCell::of_literal(key)
+            },
+        );
         self.words.extend(key.contains('\r').then(|| format!("key-length:{}", length(key))));
         cell
     }
@@ -129,7 +155,8 @@ impl GuardColumn {
             }
             Content::Text(text) if is_amount(text) => {
                 let cell = decimal.write(text);
-                self.words.extend((!is_plain(text) || cell != *text).then(|| format!("value:{text}")));
+                self.words
+                    .extend((!is_plain(text) || cell != *text).then(|| format!("value:{text}")));
                 return cell;
             }
             Content::Document(document) => (document, GuardedCell::of_json(document)),
@@ -150,7 +177,9 @@ impl GuardColumn {
 /// Spreadsheets drop CR and NUL.
 fn survivable(content: Content) -> Content {
     match content {
-        Content::Document(text) | Content::Text(text) if text.contains(['\r', '\0']) => Content::Base64(STANDARD.encode(text)),
+        Content::Document(text) | Content::Text(text) if text.contains(['\r', '\0']) => {
+            Content::Base64(STANDARD.encode(text))
+        }
         content => content,
     }
 }

@@ -51,7 +51,9 @@ impl Items {
                     }
                 }
                 _ if self.depth > 0 => {}
-                b']' | b'}' | b',' | b' ' | b'\t' | b'\r' | b'\n' if self.in_word => return self.item(at),
+                b']' | b'}' | b',' | b' ' | b'\t' | b'\r' | b'\n' if self.in_word => {
+                    return self.item(at);
+                }
                 b']' => return Found::End(at + 1),
                 b',' | b' ' | b'\t' | b'\r' | b'\n' => {}
                 _ => self.in_word = true,
@@ -121,7 +123,8 @@ mod tests {
     #[test]
     fn items_end_where_they_do_however_the_array_comes() {
         let strange = r#"{"a]": "\"}],\\", "b": [{}, [1]]}"#;
-        let array = format!("\u{feff}\n {{ \"items\" : [ {strange} ,\n{strange},1, \"],\\\"\",null ] }} ");
+        let array =
+            format!("\u{feff}\n {{ \"items\" : [ {strange} ,\n{strange},1, \"],\\\"\",null ] }} ");
         for piece in [1, 2, 7, 1_000] {
             let (found, end) = items(&array, piece);
             assert_eq!(found, [strange, strange, "1", r#""],\"""#, "null"], "in pieces of {piece}");

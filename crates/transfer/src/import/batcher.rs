@@ -97,13 +97,21 @@ struct Pending {
 impl Pending {
     fn new() -> Self {
         let keys = HashMap::with_capacity(IMPORT_BATCH_ITEMS_MAX);
-        Self { items: EncodedItems::default(), lines: Vec::new(), keys, superseded: Vec::new(), bytes: 0, hasher: blake3::Hasher::new() }
+        Self {
+            items: EncodedItems::default(),
+            lines: Vec::new(),
+            keys,
+            superseded: Vec::new(),
+            bytes: 0,
+            hasher: blake3::Hasher::new(),
+        }
     }
 
     /// Whether a line of so many bytes belongs into the next batch.
     fn is_full(&self, key: &Key, bytes: usize) -> bool {
         let is_another = !self.keys.contains_key(key);
-        (is_another && self.keys.len() >= IMPORT_BATCH_ITEMS_MAX) || (!self.keys.is_empty() && self.bytes + bytes > IMPORT_BATCH_BYTES_MAX)
+        (is_another && self.keys.len() >= IMPORT_BATCH_ITEMS_MAX)
+            || (!self.keys.is_empty() && self.bytes + bytes > IMPORT_BATCH_BYTES_MAX)
     }
 
     /// Takes note of a key's last line: what came before it in the batch has no effect.
@@ -149,7 +157,12 @@ pub(super) enum Becomes<'a> {
 }
 
 impl Batcher {
-    pub(super) fn new(to: Sender<Message>, on_fault: OnFault, duplicates_win: bool, read: Box<dyn Fn() -> u64 + Send>) -> Self {
+    pub(super) fn new(
+        to: Sender<Message>,
+        on_fault: OnFault,
+        duplicates_win: bool,
+        read: Box<dyn Fn() -> u64 + Send>,
+    ) -> Self {
         Self {
             to,
             unit: "line",
@@ -241,7 +254,9 @@ impl Batcher {
             && !self.duplicates_win
             && self.pending.keys.contains_key(key)
         {
-            becomes = Becomes::Fault(format!("the key {key:?} occurs twice; an entry can be restored once"));
+            becomes = Becomes::Fault(format!(
+                "the key {key:?} occurs twice; an entry can be restored once"
+            ));
         }
         if let Becomes::Item { key, .. } | Becomes::Expired { key } = &becomes {
             if self.pending.is_full(key, given.raw.len()) {
@@ -254,7 +269,10 @@ impl Batcher {
             Becomes::Fault(reason) if self.stops_at_faults() => {
                 // All before the bad line is stored, so that the rest can be imported from there.
                 self.flush()?;
-                anyhow::bail!("{} {line}: {reason}; mend it, or pass over what can't be stored with --skip-invalid", self.unit);
+                anyhow::bail!(
+                    "{} {line}: {reason}; mend it, or pass over what can't be stored with --skip-invalid",
+                    self.unit
+                );
             }
             Becomes::Fault(reason) | Becomes::Foreign(reason) => {
                 self.totals.skipped += 1;
@@ -270,7 +288,11 @@ impl Batcher {
                     self.losses.add(kind, &key);
                 }
                 if let Some(keys) = &mut self.earlier_keys
-                    && if keys.len() < IMPORT_KEYS_COMPARED_MAX { !keys.insert(hash(&key)) } else { keys.contains(&hash(&key)) }
+                    && if keys.len() < IMPORT_KEYS_COMPARED_MAX {
+                        !keys.insert(hash(&key))
+                    } else {
+                        keys.contains(&hash(&key))
+                    }
                 {
                     self.losses.add("replaced an earlier row with the same key", &key);
                 }
@@ -292,7 +314,8 @@ impl Batcher {
         if self.offset == self.from {
             return Ok(());
         }
-        let Pending { mut items, mut lines, keys, mut superseded, hasher, .. } = std::mem::replace(&mut self.pending, Pending::new());
+        let Pending { mut items, mut lines, keys, mut superseded, hasher, .. } =
+            std::mem::replace(&mut self.pending, Pending::new());
         if !superseded.is_empty() {
             superseded.sort_unstable();
             let stays = |at: usize| superseded.binary_search(&at).is_err();
@@ -304,7 +327,11 @@ impl Batcher {
             });
         }
         let hashes = keys.keys().map(hash).collect();
-        let stretch = Stretch { from: self.from, to: self.offset, blake3: hasher.finalize().to_hex().to_string() };
+        let stretch = Stretch {
+            from: self.from,
+            to: self.offset,
+            blake3: hasher.finalize().to_hex().to_string(),
+        };
         self.from = self.offset;
         self.send(Message::Batch(Box::new(Batch {
             items,

@@ -30,8 +30,13 @@ mod tests {
 
     #[test]
     fn text_that_is_json_becomes_it_digit_by_digit() {
-        let of = |item: &str| document_of(item.as_bytes()).map(|item| String::from_utf8(item).expect("UTF-8"));
-        assert_eq!(of(r#"{"key":"a","value":"{\"b\":1.10}","ttl":5}"#).as_deref(), Some(r#"{"key":"a","value":{"b":1.10},"ttl":5}"#));
+        let of = |item: &str| {
+            document_of(item.as_bytes()).map(|item| String::from_utf8(item).expect("UTF-8"))
+        };
+        assert_eq!(
+            of(r#"{"key":"a","value":"{\"b\":1.10}","ttl":5}"#).as_deref(),
+            Some(r#"{"key":"a","value":{"b":1.10},"ttl":5}"#)
+        );
         assert_eq!(of(r#"{"key":"a","value":"17"}"#).as_deref(), Some(r#"{"key":"a","value":17}"#));
         for text in [
             r#"{"key":"a","value":"Ada"}"#,

@@ -11,7 +11,11 @@ use crate::{
 };
 
 /// Takes the batches and forgets them.
-pub(super) async fn run(mut source: Receiver<Message>, frontend: &dyn Frontend, total: Total) -> anyhow::Result<Totals> {
+pub(super) async fn run(
+    mut source: Receiver<Message>,
+    frontend: &dyn Frontend,
+    total: Total,
+) -> anyhow::Result<Totals> {
     let mut progress = frontend.start_progress(total, Amount::default());
     let mut reached = Amount::default();
     let mut faults = 0;
@@ -23,7 +27,8 @@ pub(super) async fn run(mut source: Receiver<Message>, frontend: &dyn Frontend, 
                 progress.at(reached);
                 // A large item is alone in its batch.
                 if batch.items.bytes() > VALUE_BYTES_MAX_DEFAULT {
-                    let (line, bytes) = (batch.lines.last().copied().unwrap_or_default(), batch.items.bytes());
+                    let (line, bytes) =
+                        (batch.lines.last().copied().unwrap_or_default(), batch.items.bytes());
                     progress.teller().say(&format!(
                         "{} {line}: it has {bytes} bytes, and a server refuses values of more than {VALUE_BYTES_MAX_DEFAULT} unless its \
                          --max-value-bytes allows them",
@@ -43,7 +48,9 @@ pub(super) async fn run(mut source: Receiver<Message>, frontend: &dyn Frontend, 
     progress.end(reached);
     let totals @ Totals { skipped, .. } = result?;
     if skipped > IMPORT_FAULTS_SHOWN_MAX {
-        progress.teller().say(&format!("{} more lines are wrong", skipped - IMPORT_FAULTS_SHOWN_MAX));
+        progress
+            .teller()
+            .say(&format!("{} more lines are wrong", skipped - IMPORT_FAULTS_SHOWN_MAX));
     }
     Ok(totals)
 }

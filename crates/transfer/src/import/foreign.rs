@@ -46,7 +46,8 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
             has_values |= value.is_some();
             take(decoded("key", &key), value.as_deref(), (lease != 0).then_some(LEASE), batcher)?;
             // The first batch is full, and not sent yet.
-            if entries == IMPORT_BATCH_ITEMS_MAX as u64 && !has_values && batcher.stops_at_faults() {
+            if entries == IMPORT_BATCH_ITEMS_MAX as u64 && !has_values && batcher.stops_at_faults()
+            {
                 lacks_values(batcher, entries)?;
             }
         }
@@ -79,12 +80,18 @@ pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> a
 fn lacks_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> {
     let entries = wording::entries(entries);
     if batcher.stops_at_faults() {
-        bail!("the input has {entries} and no value: export without --keys-only, or store them as empty values with --skip-invalid");
+        bail!(
+            "the input has {entries} and no value: export without --keys-only, or store them as empty values with --skip-invalid"
+        );
     }
     batcher.note(format!("the input has {entries} and no value, as with --keys-only: --skip-invalid stores them as empty values"))
 }
 
-fn parse<'a, E: Deserialize<'a>>(element: &'a str, otherwise: &str, batcher: &mut Batcher) -> anyhow::Result<E> {
+fn parse<'a, E: Deserialize<'a>>(
+    element: &'a str,
+    otherwise: &str,
+    batcher: &mut Batcher,
+) -> anyhow::Result<E> {
     serde_json::from_str(element).or_else(|error| {
         // What came before is whole, and is stored.
         batcher.flush()?;
@@ -92,9 +99,15 @@ fn parse<'a, E: Deserialize<'a>>(element: &'a str, otherwise: &str, batcher: &mu
     })
 }
 
-fn take(key: Result<Vec<u8>, String>, value: Option<&str>, loses: Option<&'static str>, batcher: &mut Batcher) -> anyhow::Result<()> {
+fn take(
+    key: Result<Vec<u8>, String>,
+    value: Option<&str>,
+    loses: Option<&'static str>,
+    batcher: &mut Batcher,
+) -> anyhow::Result<()> {
     let mut json = Vec::new();
-    let becomes = match key.and_then(|key| Ok((key, decoded("value", value.unwrap_or_default())?))) {
+    let becomes = match key.and_then(|key| Ok((key, decoded("value", value.unwrap_or_default())?)))
+    {
         Ok((key, value)) => becomes(&key, &value, None, &mut json),
         Err(reason) => Becomes::Fault(reason),
     };

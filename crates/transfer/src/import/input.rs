@@ -45,9 +45,13 @@ impl Input {
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         let read = Arc::new(AtomicU64::new(0));
         if path.as_os_str() == "-" {
-            let mut stdin = BufReader::with_capacity(BUFFER_BYTES, Counted { inner: io::stdin(), read: Arc::clone(&read) });
+            let mut stdin = BufReader::with_capacity(
+                BUFFER_BYTES,
+                Counted { inner: io::stdin(), read: Arc::clone(&read) },
+            );
             let compression = Compression::of_bytes(stdin.fill_buf().context("can't read stdin")?);
-            let reader = Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(stdin))?)));
+            let reader =
+                Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(stdin))?)));
             return Ok(Self { reader, path: None, bytes: None, read });
         }
         let named = || cant_read(path);
@@ -55,21 +59,33 @@ impl Input {
         let metadata = file.metadata().with_context(named)?;
         ensure!(!metadata.is_dir(), "{} is a directory; name a file", path.display());
         let bytes = metadata.is_file().then_some(metadata.len());
-        let mut file = BufReader::with_capacity(BUFFER_BYTES, Counted { inner: file, read: Arc::clone(&read) });
+        let mut file = BufReader::with_capacity(
+            BUFFER_BYTES,
+            Counted { inner: file, read: Arc::clone(&read) },
+        );
         // A file that is compressed under another name is found by its first bytes.
         let compression = match Compression::of_path(path) {
             Compression::None => Compression::of_bytes(file.fill_buf().with_context(named)?),
             named => named,
         };
         let reader = match compression {
-            Compression::None if bytes.is_some() && utf_16(file.fill_buf().with_context(named)?).is_none() => Reader::File(file),
-            compression => Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(file))?))),
+            Compression::None
+                if bytes.is_some() && utf_16(file.fill_buf().with_context(named)?).is_none() =>
+            {
+                Reader::File(file)
+            }
+            compression => {
+                Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(file))?)))
+            }
         };
         Ok(Self { reader, path: bytes.map(|_| path.to_owned()), bytes, read })
     }
 
     /// Reads as far as `look` wants, before anything else was read. Afterwards the input is at its beginning again.
-    pub(super) fn look_ahead<T>(&mut self, look: impl FnOnce(&mut dyn BufRead) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    pub(super) fn look_ahead<T>(
+        &mut self,
+        look: impl FnOnce(&mut dyn BufRead) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         if let Some(path) = &self.path {
             return look(Self::open(path)?.reader());
         }
@@ -77,11 +93,13 @@ impl Input {
         let tee = Tee { inner: self.reader(), spool: &mut spool, bytes: 0 };
         let found = look(&mut BufReader::with_capacity(BUFFER_BYTES, tee))?;
         spool.rewind()?;
-        let rest: Box<dyn BufRead + Send> = match std::mem::replace(&mut self.reader, Reader::Stream(Box::new(io::empty()))) {
-            Reader::File(file) => Box::new(file),
-            Reader::Stream(stream) => stream,
-        };
-        self.reader = Reader::Stream(Box::new(BufReader::with_capacity(BUFFER_BYTES, spool).chain(rest)));
+        let rest: Box<dyn BufRead + Send> =
+            match std::mem::replace(&mut self.reader, Reader::Stream(Box::new(io::empty()))) {
+                Reader::File(file) => Box::new(file),
+                Reader::Stream(stream) => stream,
+            };
+        self.reader =
+            Reader::Stream(Box::new(BufReader::with_capacity(BUFFER_BYTES, spool).chain(rest)));
         Ok(found)
     }
 
@@ -120,10 +138,16 @@ impl Read for Tee<'_> {
         let read = self.inner.read(out)?;
         self.bytes += read as u64;
         if self.bytes > IMPORT_SPOOL_BYTES_MAX {
-            return Err(io::Error::other(format!("its first object is longer than {IMPORT_SPOOL_BYTES_MAX} bytes; import it from a file")));
+            return Err(io::Error::other(format!(
+                "its first object is longer than {IMPORT_SPOOL_BYTES_MAX} bytes; import it from a file"
+            )));
         }
         let kept = self.spool.write_all(out.get(..read).unwrap_or_default());
-        kept.map_err(|error| io::Error::other(format!("a temporary file can't hold it ({error}); import it from a file, or set TMPDIR")))?;
+        kept.map_err(|error| {
+            io::Error::other(format!(
+                "a temporary file can't hold it ({error}); import it from a file, or set TMPDIR"
+            ))
+        })?;
         Ok(read)
     }
 }

@@ -60,7 +60,8 @@ impl<'r> JsonReader<'r> {
         if !self.has_next(b'}')? {
             return Ok(None);
         }
-        let name = serde_json::from_str(self.value()?).map_err(|_| self.fault("the name of a member is expected"))?;
+        let name = serde_json::from_str(self.value()?)
+            .map_err(|_| self.fault("the name of a member is expected"))?;
         self.expect(b':')?;
         Ok(Some(name))
     }
@@ -95,10 +96,13 @@ impl<'r> JsonReader<'r> {
         }
         let first_line = self.line;
         self.line += memchr::memchr_iter(b'\n', &self.value).count() as u64;
-        let text = str::from_utf8(&self.value).map_err(|_| self.fault("it is not UTF-8; save the file as UTF-8"))?;
-        serde_json::from_str::<&RawValue>(text).map(RawValue::get).map_err(|error| JsonError::Syntax {
-            line: first_line + error.line().saturating_sub(1) as u64,
-            reason: error.to_string().split(" at line ").next().unwrap_or_default().to_owned(),
+        let text = str::from_utf8(&self.value)
+            .map_err(|_| self.fault("it is not UTF-8; save the file as UTF-8"))?;
+        serde_json::from_str::<&RawValue>(text).map(RawValue::get).map_err(|error| {
+            JsonError::Syntax {
+                line: first_line + error.line().saturating_sub(1) as u64,
+                reason: error.to_string().split(" at line ").next().unwrap_or_default().to_owned(),
+            }
         })
     }
 

@@ -8,9 +8,11 @@ use super::shown_key::shown;
 use crate::{limits::IMPORT_LOSSES_SHOWN_MAX, wording};
 
 /// Why a time to live is not the one that was given.
-pub(super) const EXPIRES_EARLIER: &str = "had a time to live of more than ten years, and got ten years, the longest";
+pub(super) const EXPIRES_EARLIER: &str =
+    "had a time to live of more than ten years, and got ten years, the longest";
 /// A newer server has exported the entry.
-pub(super) const LATER_MEMBERS: &str = "had members that this version does not know, which are not kept";
+pub(super) const LATER_MEMBERS: &str =
+    "had members that this version does not know, which are not kept";
 
 /// Kinds of losses, each with the count of its entries and the first keys.
 #[derive(Debug, Default)]

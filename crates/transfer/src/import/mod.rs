@@ -49,7 +49,9 @@ use self::{
     recognise::{Form, form_of},
     state::ImportState,
 };
-pub use self::{pump::Ending, recognise::Format, row_options::RowOptions, send::BatchError, state::Totals};
+pub use self::{
+    pump::Ending, recognise::Format, row_options::RowOptions, send::BatchError, state::Totals,
+};
 use crate::{
     amount::{Amount, Total},
     frontend::Frontend,
@@ -113,7 +115,11 @@ impl Import {
     ///
     /// # Errors
     /// Fails if the input cannot be read to its end.
-    pub async fn dry_run(&self, OpenedSource(source): OpenedSource, frontend: &dyn Frontend) -> anyhow::Result<Totals> {
+    pub async fn dry_run(
+        &self,
+        OpenedSource(source): OpenedSource,
+        frontend: &dyn Frontend,
+    ) -> anyhow::Result<Totals> {
         let (read, total) = (source.read(), source.total());
         let (to, from) = mpsc::channel(2);
         let batcher = self.batcher(to, OnFault::Skip, &read);
@@ -125,7 +131,12 @@ impl Import {
     ///
     /// # Errors
     /// Fails if the import cannot start. Later failures are returned in [`Imported::ending`].
-    pub async fn run(&self, OpenedSource(mut source): OpenedSource, client: Client, frontend: &dyn Frontend) -> anyhow::Result<Imported> {
+    pub async fn run(
+        &self,
+        OpenedSource(mut source): OpenedSource,
+        client: Client,
+        frontend: &dyn Frontend,
+    ) -> anyhow::Result<Imported> {
         let (read, total) = (source.read(), source.total());
         let (to, from) = mpsc::channel(2);
         let mut file = self.state_file(source.is_resumable() && matches!(total, Total::Bytes(_)));
@@ -134,7 +145,8 @@ impl Import {
             state.find_place(input)?;
         }
         let on_fault = if self.skip_invalid { OnFault::Skip } else { OnFault::Stop };
-        let before = Amount { entries: state.totals().entries, bytes: read.load(Ordering::Relaxed) };
+        let before =
+            Amount { entries: state.totals().entries, bytes: read.load(Ordering::Relaxed) };
         let progress = frontend.start_progress(total, before);
         if resumed {
             progress.teller().say(&format!("going on after line {}", state.read().lines));
@@ -146,7 +158,9 @@ impl Import {
         if let Some(beside) = file.as_ref().filter(|_| self.state.is_none())
             && let Err(error) = state.save(beside)
         {
-            progress.teller().say(&format!("{error:#}; until then an import that breaks off begins again"));
+            progress
+                .teller()
+                .say(&format!("{error:#}; until then an import that breaks off begins again"));
             file = None;
         }
         let mut batcher = self.batcher(to, on_fault, &read);
@@ -164,7 +178,12 @@ impl Import {
         Ok(Imported { ending, reached: pump.totals(), can_resume: file.is_some() })
     }
 
-    fn batcher(&self, to: mpsc::Sender<Message>, on_fault: OnFault, read: &Arc<AtomicU64>) -> Batcher {
+    fn batcher(
+        &self,
+        to: mpsc::Sender<Message>,
+        on_fault: OnFault,
+        read: &Arc<AtomicU64>,
+    ) -> Batcher {
         let mut batcher = Batcher::new(to, on_fault, !self.with_metadata, reading(read));
         if self.finds_documents {
             batcher.find_documents();
@@ -186,14 +205,18 @@ impl Import {
             (Some(url), _) => {
                 // Its connection blocks, which is not done on a thread that runs async code.
                 let (url, ca_file) = (url.clone(), self.ca_file.clone());
-                let connecting = std::thread::spawn(move || redis::Source::connect(&url, ca_file.as_deref()));
-                let redis = connecting.join().map_err(|_| anyhow!("the thread that connects panicked"))??;
+                let connecting =
+                    std::thread::spawn(move || redis::Source::connect(&url, ca_file.as_deref()));
+                let redis = connecting
+                    .join()
+                    .map_err(|_| anyhow!("the thread that connects panicked"))??;
                 Ok(Source::Redis(Box::new(redis)))
             }
             (None, Some(file)) => {
                 let mut input = Input::open(file)?;
-                let form = form_of(&mut input, file, self.format, &self.rows)
-                    .map_err(|error| anyhow!("{error:#}; nothing is stored; importing again is safe"))?;
+                let form = form_of(&mut input, file, self.format, &self.rows).map_err(|error| {
+                    anyhow!("{error:#}; nothing is stored; importing again is safe")
+                })?;
                 Ok(Source::Input(Box::new(input), form))
             }
             (None, None) => Err(anyhow!("name a file, `-` for stdin, or --from-redis URL")),
@@ -201,7 +224,11 @@ impl Import {
     }
 
     /// The state to begin with, and whether it is one that an earlier import left.
-    fn begin(&self, server: &str, file: Option<&ResumeFile>) -> anyhow::Result<(ImportState, bool)> {
+    fn begin(
+        &self,
+        server: &str,
+        file: Option<&ResumeFile>,
+    ) -> anyhow::Result<(ImportState, bool)> {
         let fresh = ImportState::new(server, self.with_metadata)?;
         if !self.resume {
             return Ok((fresh, false));
@@ -239,7 +266,10 @@ impl Source {
     fn total(&self) -> Total {
         match self {
             Self::Input(input, _) => input.bytes.map_or(Total::Unknown, Total::Bytes),
-            Self::Redis(redis) => redis.keys.map_or(Total::Unknown, |about| Total::Keys { about, seen: Arc::clone(&redis.seen) }),
+            Self::Redis(redis) => redis.keys.map_or(Total::Unknown, |about| Total::Keys {
+                about,
+                seen: Arc::clone(&redis.seen),
+            }),
         }
     }
 
@@ -251,7 +281,12 @@ impl Source {
     }
 
     /// Reads on a thread of its own. It is not waited for: it may hang on a pipe that gives nothing.
-    fn start(mut self, with_metadata: bool, rows: RowOptions, mut batcher: Batcher) -> anyhow::Result<()> {
+    fn start(
+        mut self,
+        with_metadata: bool,
+        rows: RowOptions,
+        mut batcher: Batcher,
+    ) -> anyhow::Result<()> {
         if !self.is_resumable() {
             batcher.counts_items();
         }
@@ -264,17 +299,30 @@ impl Source {
             };
             batcher.end(result);
         };
-        std::thread::Builder::new().name("reader".into()).spawn(read).context("a thread can't be started")?;
+        std::thread::Builder::new()
+            .name("reader".into())
+            .spawn(read)
+            .context("a thread can't be started")?;
         Ok(())
     }
 }
 
-fn read_input(input: &mut Input, form: &Form, rows: &RowOptions, lines: impl Fn() -> Lines, batcher: &mut Batcher) -> anyhow::Result<()> {
+fn read_input(
+    input: &mut Input,
+    form: &Form,
+    rows: &RowOptions,
+    lines: impl Fn() -> Lines,
+    batcher: &mut Batcher,
+) -> anyhow::Result<()> {
     let result = match form {
         Form::Lines => return lines::read(input, lines, batcher),
         Form::Table(header) => return table::read(input.reader(), header, rows, lines, batcher),
-        Form::IndentedItems => objects::read_indented(&mut JsonReader::new(input.reader())?, lines, batcher),
-        Form::Rows(source) => objects::read_rows(&mut JsonReader::new(input.reader())?, source, lines, batcher),
+        Form::IndentedItems => {
+            objects::read_indented(&mut JsonReader::new(input.reader())?, lines, batcher)
+        }
+        Form::Rows(source) => {
+            objects::read_rows(&mut JsonReader::new(input.reader())?, source, lines, batcher)
+        }
         Form::Map => objects::read_map(&mut JsonReader::new(input.reader())?, lines, batcher),
         Form::Etcd => foreign::read_etcd(&mut JsonReader::new(input.reader())?, batcher),
         Form::Consul => foreign::read_consul(&mut JsonReader::new(input.reader())?, batcher),

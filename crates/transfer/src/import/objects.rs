@@ -13,7 +13,11 @@ use crate::{
 };
 
 /// Gives every member of `{"hero": "batman"}` to the batcher.
-pub(super) fn read_map(json: &mut JsonReader<'_>, lines: impl Fn() -> Lines, batcher: &mut Batcher) -> anyhow::Result<()> {
+pub(super) fn read_map(
+    json: &mut JsonReader<'_>,
+    lines: impl Fn() -> Lines,
+    batcher: &mut Batcher,
+) -> anyhow::Result<()> {
     json.open(b'{')?;
     while let Some(key) = json.next_member()? {
         take(Ok(item(&key, json.value()?)), lines(), batcher)?;
@@ -22,7 +26,11 @@ pub(super) fn read_map(json: &mut JsonReader<'_>, lines: impl Fn() -> Lines, bat
 }
 
 /// Gives items that follow each other over several lines each, as `jq` writes them, to the batcher.
-pub(super) fn read_indented(json: &mut JsonReader<'_>, lines: impl Fn() -> Lines, batcher: &mut Batcher) -> anyhow::Result<()> {
+pub(super) fn read_indented(
+    json: &mut JsonReader<'_>,
+    lines: impl Fn() -> Lines,
+    batcher: &mut Batcher,
+) -> anyhow::Result<()> {
     while json.peek()?.is_some() {
         take(Ok(json::on_one_line(json.value()?)), lines(), batcher)?;
     }
@@ -76,7 +84,9 @@ pub(super) fn read_rows(
 /// The names that lead to the key of a row.
 pub(super) fn path(key: &str) -> Vec<String> {
     match key.strip_prefix('/') {
-        Some(pointer) => pointer.split('/').map(|name| name.replace("~1", "/").replace("~0", "~")).collect(),
+        Some(pointer) => {
+            pointer.split('/').map(|name| name.replace("~1", "/").replace("~0", "~")).collect()
+        }
         None => vec![key.to_owned()],
     }
 }
@@ -86,11 +96,17 @@ impl RowSource {
         let name = &self.key;
         let key = path(name).iter().try_fold(row, |json, name| Members::of(json)?.get(name));
         let key = key.ok_or_else(|| format!("the row has no member {name:?}"))?;
-        let key = if is_number(key) { Some(key.to_owned()) } else { serde_json::from_str::<String>(key).ok() };
+        let key = if is_number(key) {
+            Some(key.to_owned())
+        } else {
+            serde_json::from_str::<String>(key).ok()
+        };
         match key {
             Some(key) if key.is_empty() => Err(format!("the member {name:?} is empty")),
             Some(key) => Ok(item(&format!("{}{key}", self.prefix), &json::on_one_line(row))),
-            None => Err(format!("the member {name:?} is neither a string nor a number; name one within it, as in --key '/_id/$oid'")),
+            None => Err(format!(
+                "the member {name:?} is neither a string nor a number; name one within it, as in --key '/_id/$oid'"
+            )),
         }
     }
 }

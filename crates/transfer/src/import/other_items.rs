@@ -78,8 +78,13 @@ pub(super) struct Consul {
 impl Consul {
     /// What it has that is not kept.
     pub(super) fn loses(&self) -> Option<&'static str> {
-        let is_elsewhere = [&self.namespace, &self.partition].into_iter().flatten().any(|name| !matches!(name.as_str(), "" | "default"));
-        is_elsewhere.then_some(KEYS_MEET).or_else(|| self.flags.is_some_and(|flags| flags != 0).then_some("had flags, which are not kept"))
+        let is_elsewhere = [&self.namespace, &self.partition]
+            .into_iter()
+            .flatten()
+            .any(|name| !matches!(name.as_str(), "" | "default"));
+        is_elsewhere.then_some(KEYS_MEET).or_else(|| {
+            self.flags.is_some_and(|flags| flags != 0).then_some("had flags, which are not kept")
+        })
     }
 }
 
@@ -118,23 +123,37 @@ struct Typed<'a> {
 }
 
 /// Told where two keys of the other store may have become one.
-const KEYS_MEET: &str = "had a key that this store does not tell from others: of such entries the last one counts";
+const KEYS_MEET: &str =
+    "had a key that this store does not tell from others: of such entries the last one counts";
 
 /// An item of another program as one of ours.
 pub(super) fn translate(text: &str) -> Result<Translated, Refused> {
     match Item::parse(text).ok_or(Refused::Unknown)? {
-        Item::Cloudflare(Cloudflare { key, value, expiration, expiration_ttl, base64, metadata }) => {
-            let mut item = Map::from_iter([("key".to_owned(), key.into()), ("value".to_owned(), value.into())]);
+        Item::Cloudflare(Cloudflare {
+            key,
+            value,
+            expiration,
+            expiration_ttl,
+            base64,
+            metadata,
+        }) => {
+            let mut item = Map::from_iter([
+                ("key".to_owned(), key.into()),
+                ("value".to_owned(), value.into()),
+            ]);
             if base64 {
                 item.insert("encoding".into(), "base64".into());
             }
             if let Some(seconds) = expiration_ttl {
                 item.insert("ttl".into(), seconds.into());
             } else if let Some(seconds) = expiration {
-                let at = jiff::Timestamp::from_second(seconds).map_err(|error| Refused::Fault(format!("expiration: {error}")))?;
+                let at = jiff::Timestamp::from_second(seconds)
+                    .map_err(|error| Refused::Fault(format!("expiration: {error}")))?;
                 item.insert("expires_at".into(), at.to_string().into());
             }
-            let loses = metadata.is_some_and(|metadata| metadata.get() != "null").then_some("had metadata, which is not kept");
+            let loses = metadata
+                .is_some_and(|metadata| metadata.get() != "null")
+                .then_some("had metadata, which is not kept");
             Ok(Translated { item: Value::Object(item).to_string(), loses })
         }
         Item::Consul(entry) => {
@@ -143,9 +162,12 @@ pub(super) fn translate(text: &str) -> Result<Translated, Refused> {
         }
         Item::RedisDump(RedisDump { db, key, ttl, r#type, value, .. }) => {
             if r#type != "string" {
-                return Err(Refused::Foreign(format!("the key {key:?} is a {type} of Redis, and only strings are imported")));
+                return Err(Refused::Foreign(format!(
+                    "the key {key:?} is a {type} of Redis, and only strings are imported"
+                )));
             }
-            let text: String = serde_json::from_str(value.get()).map_err(|error| Refused::Fault(format!("the value: {error}")))?;
+            let text: String = serde_json::from_str(value.get())
+                .map_err(|error| Refused::Fault(format!("the value: {error}")))?;
             let mut item = json!({ "key": key, "value": text });
             if let (Ok(seconds @ 1..), Some(item)) = (u64::try_from(ttl), item.as_object_mut()) {
                 item.insert("ttl".into(), seconds.into());
@@ -154,7 +176,10 @@ pub(super) fn translate(text: &str) -> Result<Translated, Refused> {
         }
         Item::Deno(Deno { key, value, .. }) => {
             let parts = key.iter().map(Typed::text).collect::<Result<Vec<_>, _>>()?;
-            let is_alone = key.iter().zip(&parts).all(|(part, text)| part.r#type == "string" && !text.contains('/'));
+            let is_alone = key
+                .iter()
+                .zip(&parts)
+                .all(|(part, text)| part.r#type == "string" && !text.contains('/'));
             let key = Value::String(parts.join("/"));
             let (value, encoding) = value.value()?;
             let item = format!("{{\"key\":{key},\"value\":{value}{encoding}}}");
@@ -171,9 +196,12 @@ impl Typed<'_> {
     /// A part of a key as text.
     fn text(&self) -> Result<String, Refused> {
         match self.r#type.as_str() {
-            "string" | "bigint" => serde_json::from_str(self.raw()).map_err(|error| Refused::Fault(format!("the key: {error}"))),
+            "string" | "bigint" => serde_json::from_str(self.raw())
+                .map_err(|error| Refused::Fault(format!("the key: {error}"))),
             "number" | "boolean" => Ok(self.raw().to_owned()),
-            other => Err(Refused::Foreign(format!("the key has a part of the type {other}, which is no text"))),
+            other => Err(Refused::Foreign(format!(
+                "the key has a part of the type {other}, which is no text"
+            ))),
         }
     }
 
@@ -181,11 +209,17 @@ impl Typed<'_> {
     fn value(&self) -> Result<(String, &'static str), Refused> {
         let raw = self.raw();
         match self.r#type.as_str() {
-            "string" | "bigint" | "KvU64" | "number" | "boolean" | "null" | "object" | "Array" => Ok((self.document(0)?, "")),
+            "string" | "bigint" | "KvU64" | "number" | "boolean" | "null" | "object" | "Array" => {
+                Ok((self.document(0)?, ""))
+            }
             "Uint8Array" | "ArrayBuffer" => {
-                let text: String = serde_json::from_str(raw).map_err(|error| Refused::Fault(format!("the value: {error}")))?;
-                let bytes = [&URL_SAFE_NO_PAD, &URL_SAFE, &STANDARD].iter().find_map(|engine| engine.decode(&text).ok());
-                let bytes = bytes.ok_or_else(|| Refused::Fault("the value is not base64".into()))?;
+                let text: String = serde_json::from_str(raw)
+                    .map_err(|error| Refused::Fault(format!("the value: {error}")))?;
+                let bytes = [&URL_SAFE_NO_PAD, &URL_SAFE, &STANDARD]
+                    .iter()
+                    .find_map(|engine| engine.decode(&text).ok());
+                let bytes =
+                    bytes.ok_or_else(|| Refused::Fault("the value is not base64".into()))?;
                 Ok((Value::String(STANDARD.encode(bytes)).to_string(), ",\"encoding\":\"base64\""))
             }
             other => Err(foreign_value(other)),
@@ -196,16 +230,26 @@ impl Typed<'_> {
     fn document(&self, depth: usize) -> Result<String, Refused> {
         let fault = |error: serde_json::Error| Refused::Fault(format!("the value: {error}"));
         match self.r#type.as_str() {
-            _ if depth > JSON_DEPTH_MAX => Err(Refused::Fault(format!("the value has more than {JSON_DEPTH_MAX} levels"))),
-            "string" | "bigint" | "KvU64" | "number" | "boolean" | "null" => Ok(self.raw().to_owned()),
+            _ if depth > JSON_DEPTH_MAX => {
+                Err(Refused::Fault(format!("the value has more than {JSON_DEPTH_MAX} levels")))
+            }
+            "string" | "bigint" | "KvU64" | "number" | "boolean" | "null" => {
+                Ok(self.raw().to_owned())
+            }
             "Array" => {
                 let elements: Vec<Typed<'_>> = serde_json::from_str(self.raw()).map_err(fault)?;
-                let elements = elements.iter().map(|element| element.document(depth + 1)).collect::<Result<Vec<_>, _>>()?;
+                let elements = elements
+                    .iter()
+                    .map(|element| element.document(depth + 1))
+                    .collect::<Result<Vec<_>, _>>()?;
                 Ok(format!("[{}]", elements.join(",")))
             }
             "object" => {
-                let members: BTreeMap<String, Typed<'_>> = serde_json::from_str(self.raw()).map_err(fault)?;
-                let member = |(name, value): (String, Typed<'_>)| Ok(format!("{}:{}", Value::from(name), value.document(depth + 1)?));
+                let members: BTreeMap<String, Typed<'_>> =
+                    serde_json::from_str(self.raw()).map_err(fault)?;
+                let member = |(name, value): (String, Typed<'_>)| {
+                    Ok(format!("{}:{}", Value::from(name), value.document(depth + 1)?))
+                };
                 let members = members.into_iter().map(member).collect::<Result<Vec<_>, _>>()?;
                 Ok(format!("{{{}}}", members.join(",")))
             }
@@ -215,7 +259,9 @@ impl Typed<'_> {
 }
 
 fn foreign_value(kind: &str) -> Refused {
-    Refused::Foreign(format!("the value has the type {kind} of Deno, which this store does not have"))
+    Refused::Foreign(format!(
+        "the value has the type {kind} of Deno, which this store does not have"
+    ))
 }
 
 #[cfg(test)]
@@ -229,10 +275,22 @@ mod tests {
                 r#"{"key":"a","value":"MQ==","base64":true,"expiration_ttl":60}"#,
                 r#"{"encoding":"base64","key":"a","ttl":60,"value":"MQ=="}"#,
             ),
-            (r#"{"key":"a","value":"1","expiration":1795381200}"#, r#"{"expires_at":"2026-11-22T21:00:00Z","key":"a","value":"1"}"#),
-            (r#"{"db":0,"key":"a","ttl":-1,"type":"string","value":"1","size":1}"#, r#"{"key":"a","value":"1"}"#),
-            (r#"{"db":0,"key":"a","ttl":5,"type":"string","value":"1"}"#, r#"{"key":"a","ttl":5,"value":"1"}"#),
-            (r#"{"key":"app/","flags":0,"value":""}"#, r#"{"encoding":"base64","key":"app/","value":""}"#),
+            (
+                r#"{"key":"a","value":"1","expiration":1795381200}"#,
+                r#"{"expires_at":"2026-11-22T21:00:00Z","key":"a","value":"1"}"#,
+            ),
+            (
+                r#"{"db":0,"key":"a","ttl":-1,"type":"string","value":"1","size":1}"#,
+                r#"{"key":"a","value":"1"}"#,
+            ),
+            (
+                r#"{"db":0,"key":"a","ttl":5,"type":"string","value":"1"}"#,
+                r#"{"key":"a","ttl":5,"value":"1"}"#,
+            ),
+            (
+                r#"{"key":"app/","flags":0,"value":""}"#,
+                r#"{"encoding":"base64","key":"app/","value":""}"#,
+            ),
             (
                 concat!(
                     r#"{"key":[{"type":"string","value":"users"},{"type":"number","value":7}],"versionstamp":"06","value":{"type":"object","#,
@@ -241,10 +299,20 @@ mod tests {
                 r#"{"key":"users/7","value":{"a":1.10,"b":[null]}}"#,
             ),
         ] {
-            assert_eq!(translate(text).map(|translated| translated.item), Ok(item.to_owned()), "{text}");
+            assert_eq!(
+                translate(text).map(|translated| translated.item),
+                Ok(item.to_owned()),
+                "{text}"
+            );
         }
-        assert!(translate(r#"{"key":"a","value":"1","expiration":1,"metadata":{"a":1}}"#).is_ok_and(|item| item.loses.is_some()));
-        assert!(matches!(translate(r#"{"db":0,"key":"a","ttl":-1,"type":"hash","value":{"b":"c"}}"#), Err(Refused::Foreign(_))));
+        assert!(
+            translate(r#"{"key":"a","value":"1","expiration":1,"metadata":{"a":1}}"#)
+                .is_ok_and(|item| item.loses.is_some())
+        );
+        assert!(matches!(
+            translate(r#"{"db":0,"key":"a","ttl":-1,"type":"hash","value":{"b":"c"}}"#),
+            Err(Refused::Foreign(_))
+        ));
         let undefined = r#"{"key":[{"type":"string","value":"a"}],"value":{"type":"undefined"}}"#;
         assert!(matches!(translate(undefined), Err(Refused::Foreign(_))));
         assert_eq!(translate(r#"{"key":"a","value":"1","tll":5}"#).err(), Some(Refused::Unknown));

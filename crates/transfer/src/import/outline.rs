@@ -65,7 +65,11 @@ pub(super) struct Outline {
 
 impl Outline {
     /// Reads an object to its end. After an error the outline is that of what came before.
-    pub(super) fn read(&mut self, json: &mut JsonReader<'_>, wanted: Option<&str>) -> Result<(), JsonError> {
+    pub(super) fn read(
+        &mut self,
+        json: &mut JsonReader<'_>,
+        wanted: Option<&str>,
+    ) -> Result<(), JsonError> {
         json.open(b'{')?;
         let first_line = json.line();
         while let Some(name) = json.next_member()? {
@@ -76,7 +80,8 @@ impl Outline {
                 continue;
             }
             let value = json.value()?;
-            let is_of_etcd = |header: Members<'_>| header.get("revision").or(header.get("cluster_id")).is_some();
+            let is_of_etcd =
+                |header: Members<'_>| header.get("revision").or(header.get("cluster_id")).is_some();
             self.has_etcd_part |= name == "header" && Members::of(value).is_some_and(is_of_etcd);
         }
         self.spans_lines = json.line() > first_line;
@@ -109,7 +114,9 @@ impl Outline {
 
     /// The member with the rows, if the object may be a page of an API.
     pub(super) fn page_rows(&self) -> Option<&str> {
-        self.row_array.as_deref().filter(|name| self.row_arrays == 1 && (self.has_paging || name.eq_ignore_ascii_case("items")))
+        self.row_array.as_deref().filter(|name| {
+            self.row_arrays == 1 && (self.has_paging || name.eq_ignore_ascii_case("items"))
+        })
     }
 
     /// The one member that is an array of objects, if there is one.

@@ -54,7 +54,11 @@ impl<'r> Parts<'r> {
     /// Its text.
     pub(super) fn text(&self) -> &[u8] {
         let text = self.raw.get(self.from..).unwrap_or_default();
-        if matches!(self.kind, Some(Kind::Items(_))) { array::without_separator(text) } else { text }
+        if matches!(self.kind, Some(Kind::Items(_))) {
+            array::without_separator(text)
+        } else {
+            text
+        }
     }
 
     /// Reads the next part.
@@ -99,7 +103,11 @@ impl<'r> Parts<'r> {
     fn begin(&mut self, batcher: &mut Batcher) -> io::Result<()> {
         let goes_on = batcher.is_resumed() && self.raw.is_empty();
         let beginning = self.reader.fill_buf()?;
-        let opening = if goes_on { array::goes_on(beginning).then_some(0) } else { array::opening(beginning) };
+        let opening = if goes_on {
+            array::goes_on(beginning).then_some(0)
+        } else {
+            array::opening(beginning)
+        };
         let before = opening.unwrap_or_else(|| beginning.len() - without_mark(beginning).len());
         self.keep(before)?;
         self.from = self.raw.len();
@@ -149,7 +157,12 @@ impl<'r> Parts<'r> {
     }
 
     /// Takes the rest of a part that is too long, without keeping it. Where a fault ends the import, it stays where it is.
-    fn pass_over(&mut self, mut bytes: usize, mut ends: bool, batcher: &mut Batcher) -> io::Result<Got> {
+    fn pass_over(
+        &mut self,
+        mut bytes: usize,
+        mut ends: bool,
+        batcher: &mut Batcher,
+    ) -> io::Result<Got> {
         let raw = std::mem::take(&mut self.raw);
         if batcher.stops_at_faults() {
             return Ok(Got::TooLong);
@@ -175,7 +188,8 @@ impl Kind {
     /// How many of these bytes belong to the part, and whether it ends there.
     fn find(&mut self, part: &[u8]) -> Found {
         match self {
-            Self::Lines => memchr::memchr(b'\n', part).map_or(Found::Part(part.len()), |at| Found::Item(at + 1)),
+            Self::Lines => memchr::memchr(b'\n', part)
+                .map_or(Found::Part(part.len()), |at| Found::Item(at + 1)),
             Self::Items(items) => items.find(part),
         }
     }

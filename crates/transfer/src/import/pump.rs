@@ -63,7 +63,13 @@ impl Pump {
         let restores = state.restores();
         // A restored batch expects what the one before it was answered with.
         let under_way_max = if restores { 1 } else { IMPORT_BATCHES_UNDER_WAY_MAX };
-        let sender = Sender::new(client, outage, on_fault, state.name.clone(), restores.then_some(state.applied_revision));
+        let sender = Sender::new(
+            client,
+            outage,
+            on_fault,
+            state.name.clone(),
+            restores.then_some(state.applied_revision),
+        );
         Self {
             sender: Arc::new(sender),
             state,
@@ -82,7 +88,11 @@ impl Pump {
     }
 
     /// Runs until the source is at its end and all is stored, or something fails.
-    pub(super) async fn run(&mut self, mut source: Receiver<Message>, frontend: &dyn Frontend) -> anyhow::Result<Ending> {
+    pub(super) async fn run(
+        &mut self,
+        mut source: Receiver<Message>,
+        frontend: &dyn Frontend,
+    ) -> anyhow::Result<Ending> {
         self.save()?;
         let mut signals = frontend.register_signals().context("signals can't be caught")?;
         let mut ticks = tokio::time::interval(TICK);
@@ -124,7 +134,11 @@ impl Pump {
         self.conclude(end, interrupted)
     }
 
-    fn conclude(&mut self, end: Option<anyhow::Result<Totals>>, interrupted: bool) -> anyhow::Result<Ending> {
+    fn conclude(
+        &mut self,
+        end: Option<anyhow::Result<Totals>>,
+        interrupted: bool,
+    ) -> anyhow::Result<Ending> {
         let reached = self.amount();
         self.progress.end(reached);
         self.save()?;
@@ -167,7 +181,8 @@ impl Pump {
     }
 
     fn may_go(&self, batch: &Batch) -> bool {
-        self.under_way.len() < self.under_way_max && batch.keys.iter().all(|key| !self.keys.contains(key))
+        self.under_way.len() < self.under_way_max
+            && batch.keys.iter().all(|key| !self.keys.contains(key))
     }
 
     fn start(&mut self, batch: Option<Box<Batch>>) {
@@ -179,14 +194,19 @@ impl Pump {
     }
 
     fn send(&mut self, number: u64, batch: Box<Batch>) {
-        let (sender, passed_over) = (Arc::clone(&self.sender), self.state.passed_over(&batch.stretch));
+        let (sender, passed_over) =
+            (Arc::clone(&self.sender), self.state.passed_over(&batch.stretch));
         self.under_way.spawn(async move {
             let result = sender.send(&batch, &passed_over).await;
             (number, batch, result)
         });
     }
 
-    fn ended(&mut self, (number, batch, result): (u64, Box<Batch>, Result<Sent, Failed>), frontend: &dyn Frontend) -> anyhow::Result<()> {
+    fn ended(
+        &mut self,
+        (number, batch, result): (u64, Box<Batch>, Result<Sent, Failed>),
+        frontend: &dyn Frontend,
+    ) -> anyhow::Result<()> {
         if let Ok(sent) = &result {
             for (line, reason) in &sent.refused {
                 self.tell(&format!("{} {line}", batch.unit), reason);
@@ -204,7 +224,8 @@ impl Pump {
         match result {
             Ok(sent) => {
                 let passed_over = self.state.passed_over(&batch.stretch).len();
-                self.state.applied_revision = self.sender.applied().unwrap_or(self.state.applied_revision);
+                self.state.applied_revision =
+                    self.sender.applied().unwrap_or(self.state.applied_revision);
                 self.ahead.insert(number, (batch, (sent.refused.len() + passed_over) as u64));
                 while let Some((batch, refused)) = self.ahead.remove(&self.stored_up_to) {
                     self.stored_up_to += 1;

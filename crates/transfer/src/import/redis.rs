@@ -57,8 +57,12 @@ type Stranger = (Vec<u8>, String);
 impl Source {
     /// Connects, so that a wrong address is said before the work begins. Blocks; must not be called from async code.
     pub(super) fn connect(url: &str, ca_file: Option<&Path>) -> anyhow::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("the runtime can't be started")?;
-        let (mut connection, database) = runtime.block_on(redis_connection::connect(url, ca_file))?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("the runtime can't be started")?;
+        let (mut connection, database) =
+            runtime.block_on(redis_connection::connect(url, ca_file))?;
         // Only for showing how far it is: a user who may not ask for it can import as well.
         let keys = runtime.block_on(cmd("DBSIZE").query_async(&mut connection)).ok();
         Ok(Self { runtime, connection, database, keys, seen: Arc::default(), read: Arc::default() })
@@ -67,7 +71,10 @@ impl Source {
     /// Gives every string to the batcher.
     pub(super) fn read(&mut self, batcher: &mut Batcher) -> anyhow::Result<()> {
         // A user who may not ask for it can import as well.
-        let info: String = self.runtime.block_on(cmd("INFO").query_async(&mut self.connection)).unwrap_or_default();
+        let info: String = self
+            .runtime
+            .block_on(cmd("INFO").query_async(&mut self.connection))
+            .unwrap_or_default();
         if self.is_part_of_cluster(&info) {
             batcher.miss(1, "this is one node of a cluster, and has a part of its keys: import from each of the masters".to_owned())?;
         }
@@ -79,7 +86,10 @@ impl Source {
             let scanned = keys.len();
             let (mut texts, strangers) = self.texts(keys)?;
             for (key, kind) in strangers {
-                let reason = format!("the key {} is of type {kind}: only strings can be imported", shown(&key));
+                let reason = format!(
+                    "the key {} is of type {kind}: only strings can be imported",
+                    shown(&key)
+                );
                 batcher.take(Given::entry(Becomes::Foreign(reason), None))?;
                 *others.entry(kind).or_default() += 1;
             }
@@ -88,14 +98,18 @@ impl Source {
                 let rest = texts.split_off(group(&texts));
                 for (text, value) in self.fetch(texts)? {
                     self.seen.fetch_add(1, Ordering::Relaxed);
-                    self.read.fetch_add((text.key.len() + value.as_ref().map_or(0, Vec::len)) as u64, Ordering::Relaxed);
+                    self.read.fetch_add(
+                        (text.key.len() + value.as_ref().map_or(0, Vec::len)) as u64,
+                        Ordering::Relaxed,
+                    );
                     let (ttl, expires_earlier) = ttl(text.ttl_millis)?;
                     let becomes = match value {
                         Some(value) => becomes(&text.key, &value, ttl, &mut json),
                         // It has gone since.
                         None => Becomes::Nothing,
                     };
-                    batcher.take(Given::entry(becomes, expires_earlier.then_some(EXPIRES_EARLIER)))?;
+                    batcher
+                        .take(Given::entry(becomes, expires_earlier.then_some(EXPIRES_EARLIER)))?;
                 }
                 texts = rest;
             }
@@ -108,7 +122,10 @@ impl Source {
             batcher.note(note)?;
         }
         for (kind, count) in others {
-            batcher.note(format!("{} of type {kind} not imported: only strings are", wording::counted(count, "key", "keys")))?;
+            batcher.note(format!(
+                "{} of type {kind} not imported: only strings are",
+                wording::counted(count, "key", "keys")
+            ))?;
         }
         Ok(())
     }
@@ -148,23 +165,39 @@ impl Source {
             sizes.cmd("STRLEN").arg(key).cmd("PTTL").arg(key);
         }
         let sizes: Vec<i64> = self.ask(&sizes)?;
-        let pairs = sizes.chunks_exact(2).map(|pair| (pair.first().copied().unwrap_or(0), pair.get(1).copied().unwrap_or(-1)));
-        let texts = strings.into_iter().zip(pairs).map(|(key, (bytes, ttl_millis))| Text { key, bytes: bytes.unsigned_abs(), ttl_millis });
+        let pairs = sizes
+            .chunks_exact(2)
+            .map(|pair| (pair.first().copied().unwrap_or(0), pair.get(1).copied().unwrap_or(-1)));
+        let texts = strings.into_iter().zip(pairs).map(|(key, (bytes, ttl_millis))| Text {
+            key,
+            bytes: bytes.unsigned_abs(),
+            ttl_millis,
+        });
         Ok((texts.collect(), others))
     }
 
     /// Whether it is a node of a cluster, and not the master of all slots. Redis and Valkey name their mode differently, and this alike.
     fn is_part_of_cluster(&mut self, info: &str) -> bool {
         info.lines().any(|line| line.trim() == "cluster_enabled:1") && {
-            let nodes = self.runtime.block_on(cmd("CLUSTER").arg("NODES").query_async::<String>(&mut self.connection));
-            !nodes.unwrap_or_default().lines().any(|node| node.contains("myself") && node.ends_with(" 0-16383"))
+            let nodes = self
+                .runtime
+                .block_on(cmd("CLUSTER").arg("NODES").query_async::<String>(&mut self.connection));
+            !nodes
+                .unwrap_or_default()
+                .lines()
+                .any(|node| node.contains("myself") && node.ends_with(" 0-16383"))
         }
     }
 
     /// Names the other databases that have keys.
     fn other_databases(&self, info: &str) -> Option<String> {
-        let with_keys = info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys=")?.0.parse::<i64>().ok());
-        let others: Vec<_> = with_keys.filter(|database| *database != self.database).map(|database| database.to_string()).collect();
+        let with_keys = info.lines().filter_map(|line| {
+            line.strip_prefix("db")?.split_once(":keys=")?.0.parse::<i64>().ok()
+        });
+        let others: Vec<_> = with_keys
+            .filter(|database| *database != self.database)
+            .map(|database| database.to_string())
+            .collect();
         let (one, listed) = (self.database, others.join(", "));
         (!others.is_empty())
             .then(|| format!("only database {one} was imported; there are keys in {listed} too: name one at the end of the URL"))
@@ -177,7 +210,11 @@ impl Source {
         }
         let values: Vec<Option<Vec<u8>>> = self.ask(&gets)?;
         if values.len() != texts.len() {
-            return Err(anyhow!("the Redis answered {} of {} GETs; importing again is safe", values.len(), texts.len()));
+            return Err(anyhow!(
+                "the Redis answered {} of {} GETs; importing again is safe",
+                values.len(),
+                texts.len()
+            ));
         }
         Ok(texts.into_iter().zip(values).collect())
     }
@@ -198,6 +235,9 @@ fn group(texts: &[Text]) -> usize {
 /// What has so much time left, and whether that is more than an entry can have.
 fn ttl(millis: i64) -> anyhow::Result<(Option<Ttl>, bool)> {
     // What has a moment left has a second left here: no expiry would be worse.
-    let Some(seconds) = u64::try_from(millis).ok().map(|millis| millis.div_ceil(1_000).max(1)) else { return Ok((None, false)) };
+    let Some(seconds) = u64::try_from(millis).ok().map(|millis| millis.div_ceil(1_000).max(1))
+    else {
+        return Ok((None, false));
+    };
     Ok((Some(Ttl::from_seconds(seconds.min(TTL_SECONDS_MAX))?), seconds > TTL_SECONDS_MAX))
 }

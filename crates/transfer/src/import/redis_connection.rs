@@ -13,16 +13,28 @@ const ANSWER_WAIT: Duration = Duration::from_secs(60);
 const UNREACHABLE: &str = "can't reach the Redis; check the URL, its password and that it runs";
 
 /// Connects to the Redis of a URL, and gives the number of its database too. The certificate of a `rediss://` one is trusted by this machine, or is in the file.
-pub(super) async fn connect(url: &str, ca_file: Option<&Path>) -> anyhow::Result<(MultiplexedConnection, i64)> {
+pub(super) async fn connect(
+    url: &str,
+    ca_file: Option<&Path>,
+) -> anyhow::Result<(MultiplexedConnection, i64)> {
     check_login(url)?;
-    let client = Client::open(url).context("the URL names no Redis; write it as redis://host:6379/0")?;
-    let config = AsyncConnectionConfig::new().set_connection_timeout(Some(CONNECT_WAIT)).set_response_timeout(Some(ANSWER_WAIT));
+    let client =
+        Client::open(url).context("the URL names no Redis; write it as redis://host:6379/0")?;
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(CONNECT_WAIT))
+        .set_response_timeout(Some(ANSWER_WAIT));
     let info = client.get_connection_info();
     let ConnectionAddr::TcpTls { host, port, insecure: false, .. } = info.addr() else {
-        let connection = client.get_multiplexed_async_connection_with_config(&config).await.context(UNREACHABLE)?;
+        let connection = client
+            .get_multiplexed_async_connection_with_config(&config)
+            .await
+            .context(UNREACHABLE)?;
         return Ok((connection, info.redis_settings().db()));
     };
-    let stream = timeout(CONNECT_WAIT, encrypted(host, *port, ca_file)).await.context("it took too long").context(UNREACHABLE)??;
+    let stream = timeout(CONNECT_WAIT, encrypted(host, *port, ca_file))
+        .await
+        .context("it took too long")
+        .context(UNREACHABLE)??;
     let login = MultiplexedConnection::new_with_config(info.redis_settings(), stream, config);
     let (connection, driver) = login.await.context(UNREACHABLE)?;
     // It ends with the connection.
@@ -30,9 +42,15 @@ pub(super) async fn connect(url: &str, ca_file: Option<&Path>) -> anyhow::Result
     Ok((connection, info.redis_settings().db()))
 }
 
-async fn encrypted(host: &str, port: u16, ca_file: Option<&Path>) -> anyhow::Result<TlsStream<TcpStream>> {
-    let config = tls::client_config(ca_file.map_or(Trust::System, Trust::SystemAndFile)).map_err(|reason| anyhow!(reason))?;
-    let name = ServerName::try_from(host.to_owned()).with_context(|| format!("{host:?} is no name of a server"))?;
+async fn encrypted(
+    host: &str,
+    port: u16,
+    ca_file: Option<&Path>,
+) -> anyhow::Result<TlsStream<TcpStream>> {
+    let config = tls::client_config(ca_file.map_or(Trust::System, Trust::SystemAndFile))
+        .map_err(|reason| anyhow!(reason))?;
+    let name = ServerName::try_from(host.to_owned())
+        .with_context(|| format!("{host:?} is no name of a server"))?;
     let stream = TcpStream::connect((host, port)).await.context(UNREACHABLE)?;
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
     stream.map_err(|error| match tls::fault(&error) {
@@ -45,8 +63,16 @@ async fn encrypted(host: &str, port: u16, ca_file: Option<&Path>) -> anyhow::Res
 fn check_login(url: &str) -> anyhow::Result<()> {
     let Some((scheme, rest)) = url.split_once("://") else { return Ok(()) };
     let login = rest.rsplit_once('@').map_or("", |(login, _)| login);
-    let Some(sign) = login.chars().find(|sign| matches!(sign, '/' | '?' | '#')).filter(|_| !scheme.contains("unix")) else { return Ok(()) };
-    bail!("the URL has a {sign} before its @; write signs in the password as %23 (#), %2F (/), %3F (?), %40 (@) and %25 (%)")
+    let Some(sign) = login
+        .chars()
+        .find(|sign| matches!(sign, '/' | '?' | '#'))
+        .filter(|_| !scheme.contains("unix"))
+    else {
+        return Ok(());
+    };
+    bail!(
+        "the URL has a {sign} before its @; write signs in the password as %23 (#), %2F (/), %3F (?), %40 (@) and %25 (%)"
+    )
 }
 
 #[cfg(test)]
@@ -57,9 +83,18 @@ mod tests {
     fn signs_in_a_password_are_written_in_another_way() {
         for url in ["redis://:a#b/c@127.0.0.1:1", "rediss://ann:a?b@host", "redis://ann/x@host/0"] {
             let said = check_login(url).expect_err(url).to_string();
-            assert!(said.contains("as %23 (#), %2F (/)") && !said.contains("ann"), "{url} said {said}");
+            assert!(
+                said.contains("as %23 (#), %2F (/)") && !said.contains("ann"),
+                "{url} said {said}"
+            );
         }
-        for url in ["redis://:a%23b@host/0", "redis://host/0", "redis://:a@b@host", "redis+unix:///run/redis.sock?pass=a@b", "host"] {
+        for url in [
+            "redis://:a%23b@host/0",
+            "redis://host/0",
+            "redis://:a@b@host",
+            "redis+unix:///run/redis.sock?pass=a@b",
+            "host",
+        ] {
             check_login(url).expect(url);
         }
     }

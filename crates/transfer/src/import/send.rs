@@ -52,8 +52,21 @@ pub struct BatchError {
 }
 
 impl Sender {
-    pub(super) fn new(client: Client, outage: Outage, on_fault: OnFault, name: String, applied: Option<u64>) -> Self {
-        Self { client, outage, on_fault, name, applied: applied.map(AtomicU64::new), stop: CancellationToken::new() }
+    pub(super) fn new(
+        client: Client,
+        outage: Outage,
+        on_fault: OnFault,
+        name: String,
+        applied: Option<u64>,
+    ) -> Self {
+        Self {
+            client,
+            outage,
+            on_fault,
+            name,
+            applied: applied.map(AtomicU64::new),
+            stop: CancellationToken::new(),
+        }
     }
 
     /// Where entries are restored: what the next batch expects.
@@ -64,21 +77,30 @@ impl Sender {
     /// Sends a batch without those of its lines that are to be passed over.
     pub(super) async fn send(&self, batch: &Batch, passed_over: &[u64]) -> Result<Sent, Failed> {
         let mut sent = Sent::default();
-        let mut rest = (!passed_over.is_empty()).then(|| without(&batch.items, &batch.lines, |line| passed_over.contains(&line)));
+        let mut rest = (!passed_over.is_empty())
+            .then(|| without(&batch.items, &batch.lines, |line| passed_over.contains(&line)));
         loop {
-            let (items, lines) = rest.as_ref().map_or((&batch.items, &batch.lines), |(items, lines)| (items, lines));
+            let (items, lines) =
+                rest.as_ref().map_or((&batch.items, &batch.lines), |(items, lines)| (items, lines));
             if items.is_empty() {
                 break;
             }
-            let Some(answer) = self.send_patiently(items, &self.key(batch, sent.refused.len())).await else { return Err(Failed::Stopped) };
+            let Some(answer) =
+                self.send_patiently(items, &self.key(batch, sent.refused.len())).await
+            else {
+                return Err(Failed::Stopped);
+            };
             match answer {
                 Ok(()) => break,
                 Err(error) if is_stored_already(&error) => break,
                 Err(error) if self.on_fault == OnFault::Skip => {
                     let faults = faults(&error).into_iter().flatten();
-                    let mut refused: Vec<_> = faults.filter_map(|(at, why)| Some((*lines.get(at)?, why))).collect();
+                    let mut refused: Vec<_> =
+                        faults.filter_map(|(at, why)| Some((*lines.get(at)?, why))).collect();
                     // What refuses a body by its size names no item.
-                    if let (true, Some(413), [line]) = (refused.is_empty(), error.status(), &lines[..]) {
+                    if let (true, Some(413), [line]) =
+                        (refused.is_empty(), error.status(), &lines[..])
+                    {
                         refused.push((*line, error.to_string()));
                     }
                     if refused.is_empty() {
@@ -87,7 +109,9 @@ impl Sender {
                     if self.applied.is_some() {
                         return Ok(Sent { refused, rest_remains: true });
                     }
-                    rest = Some(without(items, lines, |line| refused.iter().any(|(refused, _)| *refused == line)));
+                    rest = Some(without(items, lines, |line| {
+                        refused.iter().any(|(refused, _)| *refused == line)
+                    }));
                     sent.refused.extend(refused);
                 }
                 Err(error) => return Err(Failed::Server(error, lines.clone())),
@@ -103,7 +127,11 @@ impl Sender {
     }
 
     /// What the server said in the end; `None` where the import was stopped before.
-    async fn send_patiently(&self, items: &EncodedItems, key: &str) -> Option<Result<(), ClientError>> {
+    async fn send_patiently(
+        &self,
+        items: &EncodedItems,
+        key: &str,
+    ) -> Option<Result<(), ClientError>> {
         let (mut backoff, mut uncertain) = (Backoff::default(), None);
         loop {
             let error = match self.send_once(items, key).await {
@@ -134,15 +162,21 @@ impl Sender {
             applied.store(answer.applied_revision.0, Ordering::Release);
             return Ok(());
         }
-        let key = IdempotencyKey::new(key).map_err(|error| ClientError::BadAnswer(error.to_string()))?;
+        let key =
+            IdempotencyKey::new(key).map_err(|error| ClientError::BadAnswer(error.to_string()))?;
         self.client.batch_encoded(items, Some(&key)).await.map(drop)
     }
 }
 
 /// Items and their lines without some.
-fn without(items: &EncodedItems, lines: &[u64], leaves: impl Fn(u64) -> bool) -> (EncodedItems, Vec<u64>) {
+fn without(
+    items: &EncodedItems,
+    lines: &[u64],
+    leaves: impl Fn(u64) -> bool,
+) -> (EncodedItems, Vec<u64>) {
     let stays: Vec<bool> = lines.iter().map(|line| !leaves(*line)).collect();
-    let kept = lines.iter().zip(&stays).filter(|(_, stays)| **stays).map(|(line, _)| *line).collect();
+    let kept =
+        lines.iter().zip(&stays).filter(|(_, stays)| **stays).map(|(line, _)| *line).collect();
     (items.filter(|at| stays.get(at).copied().unwrap_or(true)), kept)
 }
 
@@ -155,8 +189,11 @@ fn is_stored_already(error: &ClientError) -> bool {
 /// The items that the server found fault with; `None` where it found fault with anything else.
 fn faults(error: &ClientError) -> Option<Vec<(usize, String)>> {
     let ClientError::Refused { problem } = error else { return None };
-    let faults: Option<Vec<_>> =
-        problem.errors.iter().map(|fault| Some((position(fault.pointer.as_deref()?)?, fault.detail.clone()))).collect();
+    let faults: Option<Vec<_>> = problem
+        .errors
+        .iter()
+        .map(|fault| Some((position(fault.pointer.as_deref()?)?, fault.detail.clone())))
+        .collect();
     faults.filter(|faults| !faults.is_empty())
 }
 
@@ -167,7 +204,9 @@ fn position(pointer: &str) -> Option<usize> {
 
 impl Failed {
     pub(super) fn explain(self, batch: &Batch, frontend: &dyn Frontend) -> anyhow::Error {
-        let Self::Server(error, lines) = self else { return anyhow!("the import was stopped while the server was away") };
+        let Self::Server(error, lines) = self else {
+            return anyhow!("the import was stopped while the server was away");
+        };
         if let (Some(faults), ClientError::Refused { problem }) = (faults(&error), &error) {
             let text = named(&faults, batch.unit, &lines, problem);
             return BatchError { error, text }.into();
@@ -178,7 +217,10 @@ impl Failed {
             WriteOutcome::Unknown => "whether it was stored is not known",
         };
         let explained = frontend.describe(&error);
-        let text = format!("the batch of {count} items from {} {first} on failed, {became}: {explained:#}", batch.unit);
+        let text = format!(
+            "the batch of {count} items from {} {first} on failed, {became}: {explained:#}",
+            batch.unit
+        );
         BatchError { error, text }.into()
     }
 }
@@ -186,7 +228,10 @@ impl Failed {
 /// The first faults with their lines.
 fn named(faults: &[(usize, String)], unit: &str, lines: &[u64], problem: &Problem) -> String {
     const SHOWN: usize = 5;
-    let named = faults.iter().take(SHOWN).map(|(at, why)| format!("{unit} {}: {why}", lines.get(*at).copied().unwrap_or_default()));
+    let named = faults
+        .iter()
+        .take(SHOWN)
+        .map(|(at, why)| format!("{unit} {}: {why}", lines.get(*at).copied().unwrap_or_default()));
     let mut text = named.collect::<Vec<_>>().join("\n  ");
     if faults.len() > SHOWN {
         text.push_str(&format!("\n  and {} more", faults.len() - SHOWN));

@@ -69,7 +69,8 @@ pub(super) struct Stretch {
 
 impl ImportState {
     pub(super) fn new(server: &str, with_metadata: bool) -> anyhow::Result<Self> {
-        let random = getrandom::u64().map_err(|error| anyhow!("the system gives no random numbers: {error}"))?;
+        let random = getrandom::u64()
+            .map_err(|error| anyhow!("the system gives no random numbers: {error}"))?;
         Ok(Self {
             format: FORMAT,
             name: format!("import-{random:016x}"),
@@ -90,12 +91,21 @@ impl ImportState {
         let state: Self = serde_json::from_slice(&text).with_context(|| {
             format!("{} is not the state of an import; name another with --state, or start again without --resume", file.path().display())
         })?;
-        ensure!(state.format == FORMAT, "{} was written by another version of kvstore; go on with that one", file.path().display());
+        ensure!(
+            state.format == FORMAT,
+            "{} was written by another version of kvstore; go on with that one",
+            file.path().display()
+        );
         Ok(Some(state))
     }
 
     pub(super) fn save(&self, file: &ResumeFile) -> anyhow::Result<()> {
-        file.replace(self).with_context(|| format!("can't write {}; name a file that can be written with --state", file.path().display()))
+        file.replace(self).with_context(|| {
+            format!(
+                "can't write {}; name a file that can be written with --state",
+                file.path().display()
+            )
+        })
     }
 
     /// Where in the plain input the next batch begins.
@@ -120,13 +130,23 @@ impl ImportState {
     /// It is saved before the rest is sent. When the answer to that gets lost, the rest alone can be sent again: together with what
     /// was refused it would be no repeat of what is there, and be taken for another's write.
     pub(super) fn pass_over(&mut self, batch: &Stretch, lines: impl Iterator<Item = u64>) {
-        let before = self.passed_over.take().filter(|passed| passed.batch == *batch).map_or_else(Vec::new, |passed| passed.lines);
-        self.passed_over = Some(PassedOver { batch: batch.clone(), lines: before.into_iter().chain(lines).collect() });
+        let before = self
+            .passed_over
+            .take()
+            .filter(|passed| passed.batch == *batch)
+            .map_or_else(Vec::new, |passed| passed.lines);
+        self.passed_over = Some(PassedOver {
+            batch: batch.clone(),
+            lines: before.into_iter().chain(lines).collect(),
+        });
     }
 
     /// The lines of a batch that are passed over.
     pub(super) fn passed_over(&self, batch: &Stretch) -> Vec<u64> {
-        self.passed_over.as_ref().filter(|passed| passed.batch == *batch).map_or_else(Vec::new, |passed| passed.lines.clone())
+        self.passed_over
+            .as_ref()
+            .filter(|passed| passed.batch == *batch)
+            .map_or_else(Vec::new, |passed| passed.lines.clone())
     }
 
     /// What was read up to there, whatever the server said of it.
@@ -137,7 +157,11 @@ impl ImportState {
     /// What became of it.
     pub(super) fn totals(&self) -> Totals {
         let Totals { entries, skipped, .. } = self.totals;
-        Totals { entries: entries.saturating_sub(self.refused), skipped: skipped + self.refused, ..self.totals }
+        Totals {
+            entries: entries.saturating_sub(self.refused),
+            skipped: skipped + self.refused,
+            ..self.totals
+        }
     }
 
     /// Whether entries are restored with their metadata.

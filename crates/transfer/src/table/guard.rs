@@ -6,8 +6,20 @@ use super::boolean;
 
 const SEPARATORS: [char; 6] = [',', ';', '\t', '\r', '\n', '|'];
 const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
-const MONTHS: [&str; 12] =
-    ["january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november", "december"];
+const MONTHS: [&str; 12] = [
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
+];
 
 /// A cell with its guards.
 pub(crate) struct GuardedCell {
@@ -56,7 +68,9 @@ pub(crate) fn without_first(cell: &str) -> &str {
 /// A cell without the apostrophes that were put behind its separators.
 pub(crate) fn without_inner(cell: &str) -> String {
     let pieces = cell.split_inclusive(SEPARATORS).enumerate();
-    pieces.map(|(at, piece)| if at > 0 && is_formula(piece) { without_first(piece) } else { piece }).collect()
+    pieces
+        .map(|(at, piece)| if at > 0 && is_formula(piece) { without_first(piece) } else { piece })
+        .collect()
 }
 
 /// A cell without any guard.
@@ -67,21 +81,27 @@ pub(crate) fn unguarded(cell: &str) -> String {
 /// Whether a spreadsheet may take a text for a number, a date, a time or a boolean, and save it in another spelling.
 pub(crate) fn is_convertible(text: &str) -> bool {
     let is_of_date = |word: &str| {
-        let begins = |month: &str| month.get(..word.len()).is_some_and(|first| first.eq_ignore_ascii_case(word));
-        ["", "e", "t", "am", "pm"].iter().any(|part| part.eq_ignore_ascii_case(word)) || (word.len() >= 3 && MONTHS.into_iter().any(begins))
+        let begins = |month: &str| {
+            month.get(..word.len()).is_some_and(|first| first.eq_ignore_ascii_case(word))
+        };
+        ["", "e", "t", "am", "pm"].iter().any(|part| part.eq_ignore_ascii_case(word))
+            || (word.len() >= 3 && MONTHS.into_iter().any(begins))
     };
     boolean(text).is_some()
-        || (text.split(|sign: char| !sign.is_alphabetic()).all(is_of_date) && text.contains(|sign: char| sign.is_ascii_digit()))
+        || (text.split(|sign: char| !sign.is_alphabetic()).all(is_of_date)
+            && text.contains(|sign: char| sign.is_ascii_digit()))
 }
 
 fn needs_first(text: &str) -> bool {
-    text.starts_with(['\'', '\t', '\r', '\n']) || text.trim_start_matches([' ', '"']).starts_with(FORMULA_SIGNS)
+    text.starts_with(['\'', '\t', '\r', '\n'])
+        || text.trim_start_matches([' ', '"']).starts_with(FORMULA_SIGNS)
 }
 
 /// Whether a piece up to the next separator is a formula, or would be one without its apostrophes. A negative number in JSON is none.
 fn is_formula(piece: &str) -> bool {
     let text = piece.trim_start_matches('\'').trim_start_matches([' ', '"']);
-    text.starts_with(FORMULA_SIGNS) && !is_negative_number(text.trim_end_matches(SEPARATORS).trim_end_matches([']', '}']))
+    text.starts_with(FORMULA_SIGNS)
+        && !is_negative_number(text.trim_end_matches(SEPARATORS).trim_end_matches([']', '}']))
 }
 
 fn is_negative_number(text: &str) -> bool {
@@ -103,12 +123,19 @@ mod tests {
         let signs = ["'", ";", "\n", "=", "-", "1", " ", "\"", "]"];
         let mut texts = vec![String::new()];
         for _ in 0..5 {
-            texts = texts.iter().flat_map(|text| signs.map(|sign| format!("{text}{sign}"))).collect();
+            texts =
+                texts.iter().flat_map(|text| signs.map(|sign| format!("{text}{sign}"))).collect();
             for text in &texts {
                 let cell = GuardedCell::of_text(text).text;
                 assert_eq!(&unguarded(&cell), text, "{cell:?}");
-                for piece in cell.split(SEPARATORS).map(|piece| piece.trim_start_matches([' ', '"'])) {
-                    assert!(!piece.starts_with(FORMULA_SIGNS) || piece.trim_end_matches(']').parse::<i32>().is_ok(), "{cell:?}");
+                for piece in
+                    cell.split(SEPARATORS).map(|piece| piece.trim_start_matches([' ', '"']))
+                {
+                    assert!(
+                        !piece.starts_with(FORMULA_SIGNS)
+                            || piece.trim_end_matches(']').parse::<i32>().is_ok(),
+                        "{cell:?}"
+                    );
                 }
             }
         }

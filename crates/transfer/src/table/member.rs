@@ -23,7 +23,9 @@ pub(crate) fn write(member: &str, decimal: Decimal) -> Option<MemberCell> {
         _ if member.starts_with('"') => match serde_json::from_str::<String>(member).ok()? {
             text if text.contains(['\r', '\0']) => return None,
             text if is_amount(&text) => (decimal.write(&text), true),
-            text if text.trim_start().starts_with(['{', '[']) => (GuardedCell::of_literal(&text).text, false),
+            text if text.trim_start().starts_with(['{', '[']) => {
+                (GuardedCell::of_literal(&text).text, false)
+            }
             text => (GuardedCell::of_text(&text).text, false),
         },
         _ => (GuardedCell::of_json(&json::on_one_line(member)).text, false),
@@ -35,7 +37,11 @@ pub(crate) fn write(member: &str, decimal: Decimal) -> Option<MemberCell> {
 ///
 /// # Errors
 /// Says why the cell has no certain meaning.
-pub(crate) fn read(cell: &str, note: Option<&str>, decimal: Decimal) -> Result<Option<String>, String> {
+pub(crate) fn read(
+    cell: &str,
+    note: Option<&str>,
+    decimal: Decimal,
+) -> Result<Option<String>, String> {
     if let Some(note) = note {
         let is_as_written = write(note, decimal).is_some_and(|written| written.text == cell);
         if is_as_written || is_respelling(cell, note.trim_matches('"')) {
@@ -53,14 +59,17 @@ pub(crate) fn read(cell: &str, note: Option<&str>, decimal: Decimal) -> Result<O
         return Ok(Some(boolean.to_owned()));
     }
     if text.starts_with(['{', '[']) {
-        let document = serde_json::from_str::<&RawValue>(&text).map_err(|error| format!("it is not JSON: {error}; {AS_TEXT}"))?;
+        let document = serde_json::from_str::<&RawValue>(&text)
+            .map_err(|error| format!("it is not JSON: {error}; {AS_TEXT}"))?;
         return Ok(Some(document.get().to_owned()));
     }
     if let Some(number) = decimal.read(&text)? {
         return Ok(Some(number));
     }
     if is_convertible(&text) && !begins_with_date(&text) {
-        return Err(format!("{text:?} may be a number that a spreadsheet has converted; write the number, or {AS_TEXT}"));
+        return Err(format!(
+            "{text:?} may be a number that a spreadsheet has converted; write the number, or {AS_TEXT}"
+        ));
     }
     Ok(Some(json::string(&text)))
 }
@@ -68,5 +77,6 @@ pub(crate) fn read(cell: &str, note: Option<&str>, decimal: Decimal) -> Result<O
 const AS_TEXT: &str = "put an apostrophe before a text";
 
 fn begins_with_date(text: &str) -> bool {
-    text.get(..10).is_some_and(|date| date.contains('-') && date.parse::<jiff::civil::Date>().is_ok())
+    text.get(..10)
+        .is_some_and(|date| date.contains('-') && date.parse::<jiff::civil::Date>().is_ok())
 }

@@ -37,7 +37,9 @@ impl Decimal {
         let cell = cell.trim();
         let cell = cell.strip_prefix('+').unwrap_or(cell);
         if is_ambiguous(cell) && !cell.contains(self.sign()) {
-            return Err(format!("{cell} may have thousands or decimals; save numbers without a sign for thousands, or give --decimal"));
+            return Err(format!(
+                "{cell} may have thousands or decimals; save numbers without a sign for thousands, or give --decimal"
+            ));
         }
         let number = cell.replace(',', ".");
         let number = match number.split_once('.') {
@@ -51,12 +53,15 @@ impl Decimal {
 /// Whether a text is a number of JSON.
 pub(crate) fn is_number(text: &str) -> bool {
     text.starts_with(|sign: char| sign == '-' || sign.is_ascii_digit())
-        && serde_json::from_str::<&RawValue>(text).is_ok_and(|number| number.get().len() == text.len())
+        && serde_json::from_str::<&RawValue>(text)
+            .is_ok_and(|number| number.get().len() == text.len())
 }
 
 /// Whether a text is an amount, which is to be added up, and not an identifier.
 pub(crate) fn is_amount(text: &str) -> bool {
-    is_number(text) && !text.contains(['e', 'E']) && (text.contains('.') || digits(text) <= EXACT_DIGITS_MAX)
+    is_number(text)
+        && !text.contains(['e', 'E'])
+        && (text.contains('.') || digits(text) <= EXACT_DIGITS_MAX)
 }
 
 /// Whether every spreadsheet saves this number of JSON with the same digits.
@@ -76,28 +81,44 @@ pub(crate) fn is_respelling(cell: &str, number: &str) -> bool {
     if cell == number {
         return true;
     }
-    let (true, Ok(saved), Ok(exact)) = (is_number(&cell), cell.parse::<f64>(), number.parse::<f64>()) else { return false };
+    let (true, Ok(saved), Ok(exact)) =
+        (is_number(&cell), cell.parse::<f64>(), number.parse::<f64>())
+    else {
+        return false;
+    };
     // Beyond the range of a spreadsheet, a number becomes its largest.
     let [saved, exact] = [saved, exact].map(|number| number.clamp(f64::MIN, f64::MAX));
     let error = (saved - exact).abs();
-    let (mantissa, exponent) = cell.split_once(['e', 'E']).map_or((&*cell, None), |(mantissa, exponent)| (mantissa, exponent.parse().ok()));
+    let (mantissa, exponent) = cell
+        .split_once(['e', 'E'])
+        .map_or((&*cell, None), |(mantissa, exponent)| (mantissa, exponent.parse().ok()));
     let decimals = mantissa.split_once('.').map_or(0, |(_, decimals)| decimals.len());
     let is_inexact = decimals > 0 || exponent.is_some() || digits(mantissa) > EXACT_DIGITS_MAX;
     let is_rounded = exponent.is_some() || (decimals > 0 && digits(mantissa) >= PLAIN_DIGITS_MAX);
     let last_digit = 10_f64.powf(exponent.unwrap_or(0.0) - decimals as f64);
-    error == 0.0 || (is_inexact && error <= EXACT_ERROR_MAX * exact.abs()) || (is_rounded && error < last_digit)
+    error == 0.0
+        || (is_inexact && error <= EXACT_ERROR_MAX * exact.abs())
+        || (is_rounded && error < last_digit)
 }
 
 /// Whether a cell is a long whole number of which a spreadsheet has kept the first digits alone: `1.23457E+11`.
 pub(crate) fn is_shortened(cell: &str) -> bool {
     let Some((mantissa, exponent)) = cell.split_once("E+") else { return false };
-    mantissa.split_once(['.', ',']).is_some_and(|(first, rest)| first.len() == 1 && [first, rest, exponent].into_iter().all(is_digits))
+    mantissa.split_once(['.', ',']).is_some_and(|(first, rest)| {
+        first.len() == 1 && [first, rest, exponent].into_iter().all(is_digits)
+    })
 }
 
 /// `1,234` or `1.234`.
 fn is_ambiguous(cell: &str) -> bool {
-    let Some((whole, rest)) = cell.strip_prefix('-').unwrap_or(cell).split_once(['.', ',']) else { return false };
-    is_digits(whole) && whole.len() <= 3 && !whole.starts_with('0') && is_digits(rest) && rest.len() == 3
+    let Some((whole, rest)) = cell.strip_prefix('-').unwrap_or(cell).split_once(['.', ',']) else {
+        return false;
+    };
+    is_digits(whole)
+        && whole.len() <= 3
+        && !whole.starts_with('0')
+        && is_digits(rest)
+        && rest.len() == 3
 }
 
 fn is_digits(text: &str) -> bool {

@@ -21,18 +21,35 @@ fn json(text: &str) -> Value {
 
 fn stored(expires_at: Option<Timestamp>) -> Option<Header> {
     let at = Timestamp::from_micros(100);
-    Some(Header { version: 3, revision: Revision(7), created_at: at, updated_at: at, expires_at, value_len: 1 })
+    Some(Header {
+        version: 3,
+        revision: Revision(7),
+        created_at: at,
+        updated_at: at,
+        expires_at,
+        value_len: 1,
+    })
 }
 
 /// Decides a batch over keys that all hold the same.
-fn evaluate_over<'a>(batch: &'a WriteBatch, header: Option<Header>, value: &Value) -> Evaluation<'a> {
+fn evaluate_over<'a>(
+    batch: &'a WriteBatch,
+    header: Option<Header>,
+    value: &Value,
+) -> Evaluation<'a> {
     let current = vec![header; batch.items().len()];
     evaluate::<()>(batch, &current, |_| Ok(value.clone()), None, REVISION, STAMP).unwrap()
 }
 
 fn values(outcome: &Outcome) -> Vec<(usize, &str)> {
-    let Outcome::Applied(applied) = outcome else { panic!("expected the batch to be applied, found {outcome:?}") };
-    applied.values.iter().map(|(index, value)| (*index, std::str::from_utf8(&value.bytes).unwrap())).collect()
+    let Outcome::Applied(applied) = outcome else {
+        panic!("expected the batch to be applied, found {outcome:?}")
+    };
+    applied
+        .values
+        .iter()
+        .map(|(index, value)| (*index, std::str::from_utf8(&value.bytes).unwrap()))
+        .collect()
 }
 
 #[test]
@@ -59,15 +76,31 @@ fn a_patch_is_made_of_what_is_stored_or_says_why_it_is_not() {
     ] {
         let what = format!("{edit:?} of {present:?}");
         let batch = WriteBatch::one(patch("a", edit), None);
-        let evaluation = evaluate_over(&batch, present.as_ref().and(stored(None)), &present.clone().unwrap_or_default());
+        let evaluation = evaluate_over(
+            &batch,
+            present.as_ref().and(stored(None)),
+            &present.clone().unwrap_or_default(),
+        );
         match expected {
             Ok(value) => {
                 assert_eq!(values(&evaluation.outcome), [(0, value)], "{what}");
-                let written = evaluation.changes.first().and_then(|change| change.after.clone()).expect("a change");
-                assert_eq!((&*written.1.bytes, written.0.value_len), (value.as_bytes(), value.len() as u64), "{what}");
+                let written = evaluation
+                    .changes
+                    .first()
+                    .and_then(|change| change.after.clone())
+                    .expect("a change");
+                assert_eq!(
+                    (&*written.1.bytes, written.0.value_len),
+                    (value.as_bytes(), value.len() as u64),
+                    "{what}"
+                );
             }
             Err(reason) => {
-                assert_eq!(evaluation.outcome, Outcome::Unfit(vec![UnfitItem { index: 0, reason }]), "{what}");
+                assert_eq!(
+                    evaluation.outcome,
+                    Outcome::Unfit(vec![UnfitItem { index: 0, reason }]),
+                    "{what}"
+                );
                 assert!(evaluation.changes.is_empty() && evaluation.record.is_none(), "{what}");
             }
         }
@@ -76,8 +109,13 @@ fn a_patch_is_made_of_what_is_stored_or_says_why_it_is_not() {
 
 #[test]
 fn a_patch_that_does_not_fit_stops_the_batch_and_is_named() {
-    let put = Item { mutation: Mutation::Put { value: "v".into(), ttl: None }, ..patch("a", Edit::Keep) };
-    let batch = WriteBatch::new(vec![put, patch("b", Edit::Increment(1)), merge("c", "{}"), patch("d", Edit::Keep)], None).unwrap();
+    let put =
+        Item { mutation: Mutation::Put { value: "v".into(), ttl: None }, ..patch("a", Edit::Keep) };
+    let batch = WriteBatch::new(
+        vec![put, patch("b", Edit::Increment(1)), merge("c", "{}"), patch("d", Edit::Keep)],
+        None,
+    )
+    .unwrap();
     let evaluation = evaluate_over(&batch, None, &Value::default());
     let unfit = [2, 3].map(|index| UnfitItem { index, reason: Unfit::Absent });
     assert_eq!((evaluation.outcome, evaluation.changes), (Outcome::Unfit(unfit.to_vec()), vec![]));
@@ -87,10 +125,14 @@ fn a_patch_that_does_not_fit_stops_the_batch_and_is_named() {
 fn conditions_come_before_what_does_not_fit_and_no_value_is_read_for_them() {
     let item = Item { condition: Some(Condition::Absent), ..merge("a", "{}") };
     let batch = WriteBatch::one(item, None);
-    let refused = evaluate(&batch, &[stored(None)], |_| Err("it was read"), None, REVISION, STAMP).unwrap();
+    let refused =
+        evaluate(&batch, &[stored(None)], |_| Err("it was read"), None, REVISION, STAMP).unwrap();
     assert!(matches!(refused.outcome, Outcome::ConditionFailed(_)), "{:?}", refused.outcome);
     let plain = WriteBatch::one(merge("a", "{}"), None);
-    assert_eq!(evaluate(&plain, &[stored(None)], |_| Err("it was read"), None, REVISION, STAMP), Err("it was read"));
+    assert_eq!(
+        evaluate(&plain, &[stored(None)], |_| Err("it was read"), None, REVISION, STAMP),
+        Err("it was read")
+    );
 }
 
 #[test]
@@ -98,7 +140,9 @@ fn an_expired_entry_counts_from_nothing_and_has_no_expiry_to_keep() {
     let batch = WriteBatch::one(patch("a", Edit::Increment(1)), None);
     let evaluation = evaluate_over(&batch, stored(Some(STAMP)), &json("40"));
     assert_eq!(values(&evaluation.outcome), [(0, "1")]);
-    let Outcome::Applied(Applied { items, .. }) = evaluation.outcome else { panic!("it was applied") };
+    let Outcome::Applied(Applied { items, .. }) = evaluation.outcome else {
+        panic!("it was applied")
+    };
     let header = items[0].header.unwrap();
     assert_eq!((items[0].kind, header.version, header.expires_at), (Kind::Created, 1, None));
 }
@@ -106,11 +150,16 @@ fn an_expired_entry_counts_from_nothing_and_has_no_expiry_to_keep() {
 #[test]
 fn the_expiry_stays_or_changes_alone() {
     let soon = Some(STAMP.plus_seconds(5));
-    for (expiry, expected) in
-        [(Expiry::Keep, soon), (Expiry::Set(None), None), (Expiry::Set(Ttl::from_seconds(60).ok()), Some(STAMP.plus_seconds(60)))]
-    {
+    for (expiry, expected) in [
+        (Expiry::Keep, soon),
+        (Expiry::Set(None), None),
+        (Expiry::Set(Ttl::from_seconds(60).ok()), Some(STAMP.plus_seconds(60))),
+    ] {
         let mutation = Mutation::Patch(Patch { edit: Edit::Keep, expiry, value_bytes_max: 4 });
-        let batch = WriteBatch::one(Item { mutation, ..patch("a", Edit::Keep) }, IdempotencyKey::new("once").ok());
+        let batch = WriteBatch::one(
+            Item { mutation, ..patch("a", Edit::Keep) },
+            IdempotencyKey::new("once").ok(),
+        );
         let first = evaluate_over(&batch, stored(soon), &"text".into());
         let Outcome::Applied(answer) = first.outcome else { panic!("it was applied") };
         assert_eq!(answer.items[0].header.unwrap().expires_at, expected, "{expiry:?}");
@@ -123,7 +172,9 @@ fn the_expiry_stays_or_changes_alone() {
 fn an_initial_time_to_live_counts_where_the_entry_is_made() {
     let soon = Some(STAMP.plus_seconds(5));
     let edit = Edit::IncrementFor { by: 2, initial_ttl: Ttl::from_seconds(60).unwrap() };
-    for (before, expected) in [(None, Some(STAMP.plus_seconds(60))), (stored(soon), soon), (stored(None), None)] {
+    for (before, expected) in
+        [(None, Some(STAMP.plus_seconds(60))), (stored(soon), soon), (stored(None), None)]
+    {
         let batch = WriteBatch::one(patch("a", edit.clone()), IdempotencyKey::new("once").ok());
         let first = evaluate_over(&batch, before, &json("40"));
         assert_eq!(values(&first.outcome), [(0, if before.is_none() { "2" } else { "42" })]);
@@ -138,14 +189,29 @@ fn an_initial_time_to_live_counts_where_the_entry_is_made() {
 #[test]
 fn a_text_stays_a_text_when_it_is_counted_also_at_a_repeat() {
     let plain = Value::from_stored("7".into(), MediaType::new("text/plain;a=\",\"").ok());
-    for texts in [[Value::from("1"), json("2"), Value::from("3")], [Value::from("1"), plain, json("3")]] {
+    for texts in
+        [[Value::from("1"), json("2"), Value::from("3")], [Value::from("1"), plain, json("3")]]
+    {
         let items = ["a", "b", "c"].map(|name| patch(name, Edit::Increment(1))).to_vec();
         let batch = WriteBatch::new(items, IdempotencyKey::new("once").ok()).unwrap();
         let place = |key: &Key| usize::from(key.as_bytes()[0] - b'a');
-        let first = evaluate::<()>(&batch, &[stored(None); 3], |key| Ok(texts[place(key)].clone()), None, REVISION, STAMP).unwrap();
+        let first = evaluate::<()>(
+            &batch,
+            &[stored(None); 3],
+            |key| Ok(texts[place(key)].clone()),
+            None,
+            REVISION,
+            STAMP,
+        )
+        .unwrap();
         let Outcome::Applied(answer) = first.outcome else { panic!("it was applied") };
-        let types = |values: &[(usize, Value)]| values.iter().map(|(_, value)| value.media_type.clone()).collect::<Vec<_>>();
-        assert_eq!(types(&answer.values), texts.iter().map(|value| value.media_type.clone()).collect::<Vec<_>>());
+        let types = |values: &[(usize, Value)]| {
+            values.iter().map(|(_, value)| value.media_type.clone()).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            types(&answer.values),
+            texts.iter().map(|value| value.media_type.clone()).collect::<Vec<_>>()
+        );
         let record = IdempotencyRecord::decode(&first.record.unwrap().encode()).unwrap();
         assert_eq!(record.replay(&batch).values, answer.values);
     }
@@ -154,20 +220,36 @@ fn a_text_stays_a_text_when_it_is_counted_also_at_a_repeat() {
 /// The request says by how much, and not to what.
 #[test]
 fn a_repeat_is_told_the_numbers_of_its_increments() {
-    let items = vec![patch("a", Edit::Increment(1)), merge("b", "{}"), patch("c", Edit::Increment(-50))];
+    let items =
+        vec![patch("a", Edit::Increment(1)), merge("b", "{}"), patch("c", Edit::Increment(-50))];
     let batch = WriteBatch::new(items, IdempotencyKey::new("once").ok()).unwrap();
     let first = evaluate_over(&batch, stored(None), &json("41"));
     assert_eq!(values(&first.outcome), [(0, "42"), (1, "{}"), (2, "-9")]);
     let record = IdempotencyRecord::decode(&first.record.unwrap().encode()).unwrap();
-    let repeat = evaluate(&batch, &[None, None, None], |_| Err("it was read"), Some(&record), Revision(60), STAMP.next()).unwrap();
+    let repeat = evaluate(
+        &batch,
+        &[None, None, None],
+        |_| Err("it was read"),
+        Some(&record),
+        Revision(60),
+        STAMP.next(),
+    )
+    .unwrap();
     assert_eq!(values(&repeat.outcome), [(0, "42"), (2, "-9")]);
-    let Outcome::Applied(Applied { replayed: true, items, .. }) = repeat.outcome else { panic!("it was repeated") };
-    assert_eq!(items.iter().map(|item| item.header.unwrap().value_len).collect::<Vec<_>>(), [2, 0, 2]);
+    let Outcome::Applied(Applied { replayed: true, items, .. }) = repeat.outcome else {
+        panic!("it was repeated")
+    };
+    assert_eq!(
+        items.iter().map(|item| item.header.unwrap().value_len).collect::<Vec<_>>(),
+        [2, 0, 2]
+    );
 }
 
 #[test]
 fn other_patches_are_other_requests() {
-    let set = |ttl| Mutation::Patch(Patch { edit: Edit::Keep, expiry: Expiry::Set(ttl), value_bytes_max: 40 });
+    let set = |ttl| {
+        Mutation::Patch(Patch { edit: Edit::Keep, expiry: Expiry::Set(ttl), value_bytes_max: 40 })
+    };
     let items = [
         patch("a", Edit::Keep),
         patch("a", Edit::Increment(1)),
@@ -179,6 +261,7 @@ fn other_patches_are_other_requests() {
         Item { mutation: set(None), ..patch("a", Edit::Keep) },
         Item { mutation: set(Ttl::from_seconds(1).ok()), ..patch("a", Edit::Keep) },
     ];
-    let hashes: std::collections::HashSet<_> = items.iter().map(|item| RequestHash::of(std::slice::from_ref(item)).0).collect();
+    let hashes: std::collections::HashSet<_> =
+        items.iter().map(|item| RequestHash::of(std::slice::from_ref(item)).0).collect();
     assert_eq!(hashes.len(), items.len());
 }

@@ -44,7 +44,8 @@ fn evaluate<'a>(
     revision: Revision,
     stamp: Timestamp,
 ) -> Evaluation<'a> {
-    super::evaluate(batch, current, |key| Err(key.clone()), record, revision, stamp).expect("no value is asked for")
+    super::evaluate(batch, current, |key| Err(key.clone()), record, revision, stamp)
+        .expect("no value is asked for")
 }
 
 #[test]
@@ -53,11 +54,13 @@ fn each_mutation_of_each_state_under_each_condition() {
     let ending = Some(stored(Some(STAMP.next())));
     let ended = Some(stored(Some(STAMP)));
     let (absent, present) = (Some(Condition::Absent), Some(Condition::Present));
-    let (same, other) = (Some(Condition::Revision(Revision(7))), Some(Condition::Revision(Revision(8))));
+    let (same, other) =
+        (Some(Condition::Revision(Revision(7))), Some(Condition::Revision(Revision(8))));
     use Kind::{Created, Deleted, Updated};
     // What is stored, the condition, and the kinds of a put and of a delete: `Err(true)` where the condition fails, `Err(false)` where
     // nothing changes.
-    type Row = (&'static str, Option<Header>, Option<Condition>, Result<Kind, bool>, Result<Kind, bool>);
+    type Row =
+        (&'static str, Option<Header>, Option<Condition>, Result<Kind, bool>, Result<Kind, bool>);
     let table: [Row; 20] = [
         ("nothing", None, None, Ok(Created), Err(false)),
         ("nothing", None, absent, Ok(Created), Err(false)),
@@ -81,7 +84,9 @@ fn each_mutation_of_each_state_under_each_condition() {
         ("an expired entry", ended, other, Err(true), Err(true)),
     ];
     for (name, current, condition, of_put, of_delete) in table {
-        for (item, expected) in [(put("a", None, condition), of_put), (delete("a", condition), of_delete)] {
+        for (item, expected) in
+            [(put("a", None, condition), of_put), (delete("a", condition), of_delete)]
+        {
             let what = format!("{name}, {condition:?}, {:?}", item.mutation);
             let batch = WriteBatch::one(item, None);
             let evaluation = evaluate(&batch, &[current], None, REVISION, STAMP);
@@ -89,16 +94,29 @@ fn each_mutation_of_each_state_under_each_condition() {
                 Ok(kind) => {
                     assert_eq!(applied(&evaluation).items[0].kind, kind, "{what}");
                     assert_eq!(evaluation.changes.len(), 1, "{what}: one change");
-                    assert_eq!(evaluation.changes[0].before, current, "{what}: what must go is what is stored, expired or not");
+                    assert_eq!(
+                        evaluation.changes[0].before, current,
+                        "{what}: what must go is what is stored, expired or not"
+                    );
                 }
                 Err(true) => {
                     let current = current.filter(|header| header.is_live(STAMP));
-                    assert_eq!(evaluation.outcome, Outcome::ConditionFailed(vec![FailedCondition { index: 0, current }]), "{what}");
-                    assert!(evaluation.changes.is_empty() && evaluation.record.is_none(), "{what}: nothing to store");
+                    assert_eq!(
+                        evaluation.outcome,
+                        Outcome::ConditionFailed(vec![FailedCondition { index: 0, current }]),
+                        "{what}"
+                    );
+                    assert!(
+                        evaluation.changes.is_empty() && evaluation.record.is_none(),
+                        "{what}: nothing to store"
+                    );
                 }
                 Err(false) => {
                     assert_eq!(evaluation.outcome, Outcome::Unchanged, "{what}");
-                    assert!(evaluation.changes.is_empty() && evaluation.record.is_none(), "{what}: nothing to store");
+                    assert!(
+                        evaluation.changes.is_empty() && evaluation.record.is_none(),
+                        "{what}: nothing to store"
+                    );
                 }
             }
         }
@@ -108,7 +126,9 @@ fn each_mutation_of_each_state_under_each_condition() {
 #[test]
 fn headers_of_a_creation_an_update_and_a_new_life() {
     let put_ttl = WriteBatch::one(put("a", Some(10), None), None);
-    let header = |current| applied(&evaluate(&put_ttl, &[current], None, REVISION, STAMP)).items[0].header.unwrap();
+    let header = |current| {
+        applied(&evaluate(&put_ttl, &[current], None, REVISION, STAMP)).items[0].header.unwrap()
+    };
     let new = Header {
         version: 1,
         revision: REVISION,
@@ -118,29 +138,59 @@ fn headers_of_a_creation_an_update_and_a_new_life() {
         value_len: 5,
     };
     assert_eq!(header(None), new);
-    assert_eq!(header(Some(stored(Some(STAMP)))), new, "an expired entry leaves nothing to its key's new life");
+    assert_eq!(
+        header(Some(stored(Some(STAMP)))),
+        new,
+        "an expired entry leaves nothing to its key's new life"
+    );
     let updated = Header { version: 4, created_at: Timestamp::from_micros(100), ..new };
     assert_eq!(header(Some(stored(None))), updated);
     let plain = WriteBatch::one(put("a", None, None), None);
-    let cleared = applied(&evaluate(&plain, &[Some(stored(Some(STAMP.next())))], None, REVISION, STAMP));
-    assert_eq!(cleared.items[0].header.unwrap().expires_at, None, "a put without a time to live clears the expiry");
+    let cleared =
+        applied(&evaluate(&plain, &[Some(stored(Some(STAMP.next())))], None, REVISION, STAMP));
+    assert_eq!(
+        cleared.items[0].header.unwrap().expires_at,
+        None,
+        "a put without a time to live clears the expiry"
+    );
 }
 
 #[test]
 fn a_batch_keeps_the_order_of_its_items_and_names_every_failed_one() {
-    let items = vec![put("a", None, None), delete("b", None), delete("c", None), put("d", None, None)];
+    let items =
+        vec![put("a", None, None), delete("b", None), delete("c", None), put("d", None, None)];
     let batch = WriteBatch::new(items, None).unwrap();
-    let evaluation = evaluate(&batch, &[None, Some(stored(None)), None, Some(stored(None))], None, REVISION, STAMP);
+    let evaluation = evaluate(
+        &batch,
+        &[None, Some(stored(None)), None, Some(stored(None))],
+        None,
+        REVISION,
+        STAMP,
+    );
     let kinds: Vec<_> = applied(&evaluation).items.iter().map(|item| item.kind).collect();
     assert_eq!(kinds, [Kind::Created, Kind::Deleted, Kind::Missing, Kind::Updated]);
-    let changed: Vec<_> = evaluation.changes.iter().map(|change| (change.item.key.as_str(), change.after.is_some())).collect();
-    assert_eq!(changed, [("a", true), ("b", false), ("d", true)], "a delete of an absent key is no change");
+    let changed: Vec<_> = evaluation
+        .changes
+        .iter()
+        .map(|change| (change.item.key.as_str(), change.after.is_some()))
+        .collect();
+    assert_eq!(
+        changed,
+        [("a", true), ("b", false), ("d", true)],
+        "a delete of an absent key is no change"
+    );
 
     let present = Some(Condition::Present);
-    let items = vec![put("a", None, present), put("b", None, present), put("c", None, Some(Condition::Absent))];
+    let items = vec![
+        put("a", None, present),
+        put("b", None, present),
+        put("c", None, Some(Condition::Absent)),
+    ];
     let batch = WriteBatch::new(items, None).unwrap();
-    let evaluation = evaluate(&batch, &[None, Some(stored(None)), Some(stored(None))], None, REVISION, STAMP);
-    let failed = [(0, None), (2, Some(stored(None)))].map(|(index, current)| FailedCondition { index, current });
+    let evaluation =
+        evaluate(&batch, &[None, Some(stored(None)), Some(stored(None))], None, REVISION, STAMP);
+    let failed = [(0, None), (2, Some(stored(None)))]
+        .map(|(index, current)| FailedCondition { index, current });
     assert_eq!(evaluation.outcome, Outcome::ConditionFailed(failed.to_vec()));
     assert!(evaluation.changes.is_empty());
 }
@@ -161,22 +211,39 @@ fn idempotency_comes_before_conditions_and_ends_with_its_record() {
         assert!(repeat.changes.is_empty() && repeat.record.is_none(), "a repeat changes nothing");
     }
     let other = WriteBatch::one(put("a", Some(11), Some(Condition::Absent)), once());
-    assert_eq!(evaluate(&other, &[None], Some(&record), Revision(60), just_before).outcome, Outcome::IdempotencyMismatch);
+    assert_eq!(
+        evaluate(&other, &[None], Some(&record), Revision(60), just_before).outcome,
+        Outcome::IdempotencyMismatch
+    );
 
     let anew = evaluate(&other, &[None], Some(&record), Revision(60), later);
     assert!(!applied(&anew).replayed, "an ended record does not count");
-    assert_eq!(anew.record.map(|record| record.revision), Some(Revision(60)), "and gives way to a new one");
-    assert_eq!(evaluate(&create, &[None], None, REVISION, STAMP).record.map(|record| record.hash), Some(record.hash));
+    assert_eq!(
+        anew.record.map(|record| record.revision),
+        Some(Revision(60)),
+        "and gives way to a new one"
+    );
+    assert_eq!(
+        evaluate(&create, &[None], None, REVISION, STAMP).record.map(|record| record.hash),
+        Some(record.hash)
+    );
 }
 
 /// It was refused after an upgrade with the advice to use another key, which would have applied it twice.
 #[test]
 fn a_repeat_of_a_write_whose_record_knows_no_media_type_gets_its_first_answer() {
     let batch = |text: &'static str, media_type: Option<&str>| {
-        let value = Value::from_stored(text.into(), media_type.map(|text| crate::MediaType::new(text).unwrap()));
-        WriteBatch::one(Item { mutation: Mutation::Put { value, ttl: None }, ..put("a", None, None) }, IdempotencyKey::new("once").ok())
+        let value = Value::from_stored(
+            text.into(),
+            media_type.map(|text| crate::MediaType::new(text).unwrap()),
+        );
+        WriteBatch::one(
+            Item { mutation: Mutation::Put { value, ttl: None }, ..put("a", None, None) },
+            IdempotencyKey::new("once").ok(),
+        )
     };
-    let record = |batch: &WriteBatch| evaluate(batch, &[None], None, REVISION, STAMP).record.unwrap();
+    let record =
+        |batch: &WriteBatch| evaluate(batch, &[None], None, REVISION, STAMP).record.unwrap();
     let (untyped, typed) = (record(&batch("x", None)), record(&batch("x", Some("text/plain"))));
     let repeat = |record: &IdempotencyRecord, batch: &WriteBatch| {
         matches!(
@@ -187,26 +254,42 @@ fn a_repeat_of_a_write_whose_record_knows_no_media_type_gets_its_first_answer() 
     assert!(repeat(&untyped, &batch("x", Some("text/plain"))));
     assert!(!repeat(&untyped, &batch("y", Some("text/plain"))), "another value is another request");
     assert!(repeat(&typed, &batch("x", Some("text/plain"))));
-    assert!(!repeat(&typed, &batch("x", Some("image/png"))) && !repeat(&typed, &batch("x", None)), "another type is, too");
+    assert!(
+        !repeat(&typed, &batch("x", Some("image/png"))) && !repeat(&typed, &batch("x", None)),
+        "another type is, too"
+    );
 }
 
 /// A repeat of a delete that had found nothing deleted what somebody had stored since.
 #[test]
 fn a_batch_that_changed_nothing_is_remembered_under_its_key() {
     let once = || Some(IdempotencyKey::new("once").unwrap());
-    let idle = WriteBatch::new(vec![delete("a", None), check("b", Some(Condition::Present))], once()).unwrap();
+    let idle =
+        WriteBatch::new(vec![delete("a", None), check("b", Some(Condition::Present))], once())
+            .unwrap();
     let first = evaluate(&idle, &[None, Some(stored(None))], None, REVISION, STAMP);
     let answer = applied(&first);
-    assert_eq!(answer.items.iter().map(|item| item.kind).collect::<Vec<_>>(), [Kind::Missing, Kind::Checked]);
+    assert_eq!(
+        answer.items.iter().map(|item| item.kind).collect::<Vec<_>>(),
+        [Kind::Missing, Kind::Checked]
+    );
     assert!(first.changes.is_empty(), "no key is touched");
-    let repeat = evaluate(&idle, &[Some(stored(None)), None], first.record.as_ref(), Revision(60), STAMP.next());
+    let repeat = evaluate(
+        &idle,
+        &[Some(stored(None)), None],
+        first.record.as_ref(),
+        Revision(60),
+        STAMP.next(),
+    );
     assert_eq!(repeat.outcome, Outcome::Applied(Applied { replayed: true, ..answer }));
     assert!(repeat.changes.is_empty() && repeat.record.is_none());
 }
 
 #[test]
 fn a_check_holds_or_stops_the_batch_and_changes_nothing() {
-    let batch = |condition| WriteBatch::new(vec![put("a", None, None), check("b", Some(condition))], None).unwrap();
+    let batch = |condition| {
+        WriteBatch::new(vec![put("a", None, None), check("b", Some(condition))], None).unwrap()
+    };
     let current = [None, Some(stored(None))];
     let holds = batch(Condition::Revision(Revision(7)));
     let evaluation = evaluate(&holds, &current, None, REVISION, STAMP);
@@ -214,15 +297,23 @@ fn a_check_holds_or_stops_the_batch_and_changes_nothing() {
     assert_eq!(evaluation.changes.len(), 1, "the key that was checked is left alone");
     let fails = batch(Condition::Absent);
     let failed = vec![FailedCondition { index: 1, current: current[1] }];
-    assert_eq!(evaluate(&fails, &current, None, REVISION, STAMP).outcome, Outcome::ConditionFailed(failed));
+    assert_eq!(
+        evaluate(&fails, &current, None, REVISION, STAMP).outcome,
+        Outcome::ConditionFailed(failed)
+    );
 }
 
 #[test]
 fn an_update_keeps_the_expiry_and_so_does_its_repeat() {
     let expiring = Some(stored(Some(STAMP.plus_seconds(5))));
     let update = |value: &'static str| {
-        let item = Item { key: key("a"), mutation: Mutation::Update { value: value.into() }, condition: None };
-        WriteBatch::one(item, IdempotencyKey::new("once").ok()).for_request(crate::RequestHash::of_parts(&[b"add 1"]))
+        let item = Item {
+            key: key("a"),
+            mutation: Mutation::Update { value: value.into() },
+            condition: None,
+        };
+        WriteBatch::one(item, IdempotencyKey::new("once").ok())
+            .for_request(crate::RequestHash::of_parts(&[b"add 1"]))
     };
     let (first, again) = (update("7"), update("8"));
     let first = evaluate(&first, &[expiring], None, REVISION, STAMP);
@@ -231,8 +322,14 @@ fn an_update_keeps_the_expiry_and_so_does_its_repeat() {
     let record = IdempotencyRecord::decode(&first.record.unwrap().encode()).unwrap();
     let repeat = evaluate(&again, &[Some(stored(None))], Some(&record), Revision(60), STAMP.next());
     assert_eq!(repeat.outcome, Outcome::Applied(Applied { replayed: true, ..answer }));
-    let plain = WriteBatch::one(Item { key: key("a"), mutation: Mutation::Update { value: "7".into() }, condition: None }, None);
-    assert_eq!(applied(&evaluate(&plain, &[None], None, REVISION, STAMP)).items[0].kind, Kind::Created);
+    let plain = WriteBatch::one(
+        Item { key: key("a"), mutation: Mutation::Update { value: "7".into() }, condition: None },
+        None,
+    );
+    assert_eq!(
+        applied(&evaluate(&plain, &[None], None, REVISION, STAMP)).items[0].kind,
+        Kind::Created
+    );
 }
 
 #[test]
@@ -257,7 +354,8 @@ fn stamps_follow_the_proposal_but_never_the_clock_back() {
 #[test]
 fn the_hash_tells_requests_apart_that_differ_in_anything() {
     use crate::RequestHash;
-    let typed = |media_type| Value::from_stored("value".into(), crate::MediaType::new(media_type).ok());
+    let typed =
+        |media_type| Value::from_stored("value".into(), crate::MediaType::new(media_type).ok());
     let requests = [
         vec![put("a", None, None)],
         vec![put("b", None, None)],
@@ -269,8 +367,14 @@ fn the_hash_tells_requests_apart_that_differ_in_anything() {
         vec![put("a", None, Some(Condition::Revision(Revision(2))))],
         vec![put("a", None, Some(Condition::UnmodifiedSince(STAMP)))],
         vec![put("a", None, Some(Condition::UnmodifiedSince(Timestamp::ZERO)))],
-        vec![Item { mutation: Mutation::Put { value: typed("image/png"), ttl: None }, ..put("a", None, None) }],
-        vec![Item { mutation: Mutation::Put { value: typed("image/gif"), ttl: None }, ..put("a", None, None) }],
+        vec![Item {
+            mutation: Mutation::Put { value: typed("image/png"), ttl: None },
+            ..put("a", None, None)
+        }],
+        vec![Item {
+            mutation: Mutation::Put { value: typed("image/gif"), ttl: None },
+            ..put("a", None, None)
+        }],
         vec![Item { mutation: Mutation::Update { value: "value".into() }, ..put("a", None, None) }],
         vec![check("a", None)],
         vec![delete("a", None)],
@@ -281,7 +385,11 @@ fn the_hash_tells_requests_apart_that_differ_in_anything() {
     ];
     for (at, one) in requests.iter().enumerate() {
         for (other_at, other) in requests.iter().enumerate() {
-            assert_eq!(RequestHash::of(one) == RequestHash::of(other), at == other_at, "{one:?} and {other:?}");
+            assert_eq!(
+                RequestHash::of(one) == RequestHash::of(other),
+                at == other_at,
+                "{one:?} and {other:?}"
+            );
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Stored forms: fixtures of every released format, round trips of random records, and random bytes, which must never panic.
 
 use bytes::Bytes;
-use kvstore_types::{DecodeError, Header, IdempotencyRecord, Kind, RecordedItem, RequestHash, Revision, Timestamp};
+use kvstore_types::{
+    DecodeError, Header, IdempotencyRecord, Kind, RecordedItem, RequestHash, Revision, Timestamp,
+};
 use proptest::prelude::*;
 
 /// A header of format 1. It must stay readable for as long as there is a record that holds one.
@@ -17,7 +19,8 @@ const HEADER_1: &[u8] = &[
 /// An idempotency record of format 1.
 const RECORD_1: &[u8] = &[
     0x01, // format
-    0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, // hash
+    0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25,
+    26, 27, 28, 29, 30, 31, // hash
     0xac, 0x02, // revision 300
     0x01, 0x40, 0xf2, 0x06, 0x00, 0x00, 0x00, 0x00, // stamp
     0x02, // two items
@@ -41,10 +44,21 @@ fn header_1() -> Header {
 fn record_1() -> IdempotencyRecord {
     let items = vec![
         RecordedItem { kind: Kind::Updated, version: 3, created_at: CREATED, kept_expiry: None },
-        RecordedItem { kind: Kind::Deleted, version: 0, created_at: Timestamp::ZERO, kept_expiry: None },
+        RecordedItem {
+            kind: Kind::Deleted,
+            version: 0,
+            created_at: Timestamp::ZERO,
+            kept_expiry: None,
+        },
     ];
     let hash = RequestHash(std::array::from_fn(|at| at as u8));
-    IdempotencyRecord { hash, revision: Revision(300), stamp: CREATED.next(), items, memo: Bytes::new() }
+    IdempotencyRecord {
+        hash,
+        revision: Revision(300),
+        stamp: CREATED.next(),
+        items,
+        memo: Bytes::new(),
+    }
 }
 
 fn encoded(header: &Header) -> Vec<u8> {
@@ -66,12 +80,23 @@ fn format_1_is_read_and_written_byte_for_byte() {
 #[test]
 fn what_is_cut_short_too_long_or_of_another_format_is_refused() {
     for end in 0..HEADER_1.len() {
-        assert_eq!(Header::decode(&mut &HEADER_1[..end]), Err(DecodeError::Truncated), "a header cut at {end}");
+        assert_eq!(
+            Header::decode(&mut &HEADER_1[..end]),
+            Err(DecodeError::Truncated),
+            "a header cut at {end}"
+        );
     }
     for end in 0..RECORD_1.len() {
-        assert_eq!(IdempotencyRecord::decode(&RECORD_1[..end]), Err(DecodeError::Truncated), "a record cut at {end}");
+        assert_eq!(
+            IdempotencyRecord::decode(&RECORD_1[..end]),
+            Err(DecodeError::Truncated),
+            "a record cut at {end}"
+        );
     }
-    assert_eq!(IdempotencyRecord::decode(&[RECORD_1, &[0]].concat()), Err(DecodeError::TrailingBytes));
+    assert_eq!(
+        IdempotencyRecord::decode(&[RECORD_1, &[0]].concat()),
+        Err(DecodeError::TrailingBytes)
+    );
     for format in (0..=255).filter(|format| ![1, 2].contains(format)) {
         let other = [&[format], &RECORD_1[1..]].concat();
         assert_eq!(IdempotencyRecord::decode(&other), Err(DecodeError::UnknownFormat(format)));
@@ -103,18 +128,24 @@ fn header() -> impl Strategy<Value = Header> {
 }
 
 fn record() -> impl Strategy<Value = IdempotencyRecord> {
-    let kind = prop::sample::select(&[Kind::Created, Kind::Updated, Kind::Deleted, Kind::Missing, Kind::Checked][..]);
+    let kind = prop::sample::select(
+        &[Kind::Created, Kind::Updated, Kind::Deleted, Kind::Missing, Kind::Checked][..],
+    );
     let kept = prop::option::of((1..=i64::MAX).prop_map(Timestamp::from_micros));
-    let item = (kind, any::<u64>(), time(), kept).prop_map(|(kind, version, created_at, kept_expiry)| RecordedItem {
-        kind,
-        version,
-        created_at,
-        kept_expiry,
-    });
+    let item =
+        (kind, any::<u64>(), time(), kept).prop_map(|(kind, version, created_at, kept_expiry)| {
+            RecordedItem { kind, version, created_at, kept_expiry }
+        });
     let memo = prop::collection::vec(any::<u8>(), 0..20);
-    (any::<[u8; 32]>(), any::<u64>(), time(), prop::collection::vec(item, 0..20), memo).prop_map(|(hash, revision, stamp, items, memo)| {
-        IdempotencyRecord { hash: RequestHash(hash), revision: Revision(revision), stamp, items, memo: memo.into() }
-    })
+    (any::<[u8; 32]>(), any::<u64>(), time(), prop::collection::vec(item, 0..20), memo).prop_map(
+        |(hash, revision, stamp, items, memo)| IdempotencyRecord {
+            hash: RequestHash(hash),
+            revision: Revision(revision),
+            stamp,
+            items,
+            memo: memo.into(),
+        },
+    )
 }
 
 proptest! {

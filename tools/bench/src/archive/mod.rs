@@ -22,7 +22,10 @@ pub(crate) async fn run(settings: &Settings, sizes: &RestoreSizes) -> Result<Rep
     let (binary, work) = (kvstore::binary(settings.server.as_deref())?, settings.work_dir()?);
     let schedule = settings.schedule(DEFAULTS);
     let mut described = settings.described(DEFAULTS);
-    described.push(("restored", format!("{} MB of values, and {} writes after the snapshot", sizes.data_mb, sizes.writes)));
+    described.push((
+        "restored",
+        format!("{} MB of values, and {} writes after the snapshot", sizes.data_mb, sizes.writes),
+    ));
     let mut report = Report::new("archive", Machine::here(), settings.purpose(), described);
     if settings.wants("rates") {
         rates::measure(&binary, work.path(), schedule, &mut report).await?;

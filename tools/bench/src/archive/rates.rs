@@ -16,11 +16,19 @@ use crate::{
     workload::{BATCH_ITEMS, VALUE_BYTES, keys},
 };
 
-pub(super) async fn measure(binary: &Path, work: &Path, schedule: Schedule, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(
+    binary: &Path,
+    work: &Path,
+    schedule: Schedule,
+    report: &mut Report,
+) -> Result<()> {
     let mut ratios = [(targets::ARCHIVE_GET, Vec::new()), (targets::ARCHIVE_PUT, Vec::new())];
     for round in 0..schedule.rounds {
         let place = tempfile::tempdir_in(work)?;
-        let (with, without) = (rates(binary, work, Some(place.path()), schedule), rates(binary, work, None, schedule));
+        let (with, without) = (
+            rates(binary, work, Some(place.path()), schedule),
+            rates(binary, work, None, schedule),
+        );
         // Each goes first in turn.
         let (with, without) = if round % 2 == 0 {
             (with.await?, without.await?)
@@ -40,11 +48,26 @@ pub(super) async fn measure(binary: &Path, work: &Path, schedule: Schedule, repo
 }
 
 /// GETs and PUTs a second, of a new server.
-async fn rates(binary: &Path, work: &Path, place: Option<&Path>, schedule: Schedule) -> Result<Vec<f64>> {
-    let settings = place.iter().map(|place| ("KVSTORE_ARCHIVE", place.display().to_string())).collect();
+async fn rates(
+    binary: &Path,
+    work: &Path,
+    place: Option<&Path>,
+    schedule: Schedule,
+) -> Result<Vec<f64>> {
+    let settings =
+        place.iter().map(|place| ("KVSTORE_ARCHIVE", place.display().to_string())).collect();
     let server = Kvstore::start(Setup { binary, work, cgroup: None, settings }).await?;
     let batch = BATCH_ITEMS as u64;
-    Loader { port: server.port, entries: keys(), value_bytes: VALUE_BYTES, batch, connections: 4, limit: STEP_MAX }.run().await?;
+    Loader {
+        port: server.port,
+        entries: keys(),
+        value_bytes: VALUE_BYTES,
+        batch,
+        connections: 4,
+        limit: STEP_MAX,
+    }
+    .run()
+    .await?;
     if place.is_some() {
         until_archived(&server).await?;
     }

@@ -43,25 +43,52 @@ pub(crate) struct RestoreSizes {
     pub(super) writes: u64,
 }
 
-pub(super) async fn measure(binary: &Path, work: &Path, sizes: &RestoreSizes, rounds: usize, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(
+    binary: &Path,
+    work: &Path,
+    sizes: &RestoreSizes,
+    rounds: usize,
+    report: &mut Report,
+) -> Result<()> {
     let moto = Moto::start(1_000)?;
     let (bucket, files, directory) = (moto.new_bucket()?, work.join("files"), work.join("archive"));
     let entries = sizes.data_mb * 1_000_000 / STORED_VALUE_BYTES as u64;
-    let mut server = Kvstore::start(Setup { binary, work, cgroup: None, settings: vec![(CHANGES_KEPT_MB, "1".into())] }).await?;
-    Loader { port: server.port, entries, value_bytes: STORED_VALUE_BYTES, batch: 1_000, connections: 4, limit: STEP_MAX }.run().await?;
+    let mut server = Kvstore::start(Setup {
+        binary,
+        work,
+        cgroup: None,
+        settings: vec![(CHANGES_KEPT_MB, "1".into())],
+    })
+    .await?;
+    Loader {
+        port: server.port,
+        entries,
+        value_bytes: STORED_VALUE_BYTES,
+        batch: 1_000,
+        connections: 4,
+        limit: STEP_MAX,
+    }
+    .run()
+    .await?;
     server.process.stop().await?;
     copy("-a", &server.launch.data_dir, &files).await?;
 
     let place = format!("s3://{bucket}");
-    let archiving = [("KVSTORE_ARCHIVE", place.clone().into()), (CHANGES_KEPT_MB, "1000000".into())];
+    let archiving =
+        [("KVSTORE_ARCHIVE", place.clone().into()), (CHANGES_KEPT_MB, "1000000".into())];
     server.launch.environment = moto.variables().into_iter().chain(archiving).collect();
     write_after_snapshot(&mut server, entries, sizes.writes).await?;
     server.launch.environment = moto.variables();
     take_log(&server.launch.data_dir, &files)?;
     let download = download(&moto, &bucket, &directory)?;
 
-    let (mut copies, mut restores) =
-        (Vec::new(), [(targets::RESTORE_S3, place.as_ref(), Vec::new()), (targets::RESTORE_DIRECTORY, directory.as_os_str(), Vec::new())]);
+    let (mut copies, mut restores) = (
+        Vec::new(),
+        [
+            (targets::RESTORE_S3, place.as_ref(), Vec::new()),
+            (targets::RESTORE_DIRECTORY, directory.as_os_str(), Vec::new()),
+        ],
+    );
     for _ in 0..rounds {
         copies.push(timed(&mut server, entries, Source::Files(&files)).await?);
         for (_, place, times) in &mut restores {
@@ -80,14 +107,25 @@ async fn write_after_snapshot(server: &mut Kvstore, entries: u64, writes: u64) -
     server.start_again(0).await?;
     until_archived(server).await?;
     progress!("the snapshot is whole");
-    let plan = Plan { operation: Operation::Put, keys: Keys::Uniform(entries), value_bytes: WRITTEN_VALUE_BYTES };
+    let plan = Plan {
+        operation: Operation::Put,
+        keys: Keys::Uniform(entries),
+        value_bytes: WRITTEN_VALUE_BYTES,
+    };
     let load = Load { server: server.server(), plan, connections: 64, pace: Pace::Closed };
     let sample = load.run(Stop::after_requests(STEP_MAX, writes)).await?.sample()?;
-    ensure!(sample.requests == writes, "{} of {writes} writes were sent within {STEP_MAX:?}", sample.requests);
+    ensure!(
+        sample.requests == writes,
+        "{} of {writes} writes were sent within {STEP_MAX:?}",
+        sample.requests
+    );
     progress!("{writes} writes, {:.0} a second", sample.per_second);
     let mut http = server.connect().await?;
-    let request =
-        http.request(Method::PUT, &key_path(entries), Bytes::from(format!(r#"{{"value":"{}"}}"#, value(0, WRITTEN_VALUE_BYTES))))?;
+    let request = http.request(
+        Method::PUT,
+        &key_path(entries),
+        Bytes::from(format!(r#"{{"value":"{}"}}"#, value(0, WRITTEN_VALUE_BYTES))),
+    )?;
     ensure!(http.send(request).await?.status.is_success(), "the last write was refused");
     until_archived(server).await?;
     server.process.stop().await.map(drop)
@@ -110,7 +148,12 @@ fn download(moto: &Moto, bucket: &str, directory: &Path) -> Result<String> {
         bytes += content.len();
         fs::write(path, content)?;
     }
-    Ok(format!("{} objects with {} MB, which moto serves one by one in {:.1?}", names.len(), bytes / 1_000_000, begun.elapsed()))
+    Ok(format!(
+        "{} objects with {} MB, which moto serves one by one in {:.1?}",
+        names.len(),
+        bytes / 1_000_000,
+        begun.elapsed()
+    ))
 }
 
 enum Source<'a> {
@@ -129,7 +172,15 @@ async fn timed(server: &mut Kvstore, last_key: u64, source: Source<'_>) -> Resul
         Source::Files(files) => copy("-r", files, &data_dir).await?,
         Source::Archive(place) => {
             let mut restore = server.launch.command();
-            succeed(restore.arg("restore").arg(place).arg("--data-dir").arg(&data_dir).envs(&server.launch.environment)).await?;
+            succeed(
+                restore
+                    .arg("restore")
+                    .arg(place)
+                    .arg("--data-dir")
+                    .arg(&data_dir)
+                    .envs(&server.launch.environment),
+            )
+            .await?;
         }
     }
     rustix::fs::syncfs(&parent)?;
@@ -147,6 +198,11 @@ async fn copy(flag: &str, from: &Path, to: &Path) -> Result<()> {
 
 async fn succeed(command: &mut Command) -> Result<()> {
     let output = command.kill_on_drop(true).output().await?;
-    ensure!(output.status.success(), "{:?} failed: {}", command.as_std().get_program(), String::from_utf8_lossy(&output.stderr));
+    ensure!(
+        output.status.success(),
+        "{:?} failed: {}",
+        command.as_std().get_program(),
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(())
 }

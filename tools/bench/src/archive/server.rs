@@ -16,11 +16,17 @@ pub(super) async fn until_archived(server: &Kvstore) -> Result<()> {
     let begun = Instant::now();
     loop {
         let health: Value = server.connect().await?.get_json(&format!("{BASE}/health/")).await?;
-        let is_restorable = health.pointer("/archive/restorable_since").is_some_and(Value::is_string);
-        if is_restorable && health.pointer("/archive/behind_seconds").is_some_and(|behind| *behind == 0) {
+        let is_restorable =
+            health.pointer("/archive/restorable_since").is_some_and(Value::is_string);
+        if is_restorable
+            && health.pointer("/archive/behind_seconds").is_some_and(|behind| *behind == 0)
+        {
             return Ok(());
         }
-        ensure!(health.get("archive").is_some() && begun.elapsed() < STEP_MAX, "the archive does not catch up: {health}");
+        ensure!(
+            health.get("archive").is_some() && begun.elapsed() < STEP_MAX,
+            "the archive does not catch up: {health}"
+        );
         tokio::time::sleep(POLL).await;
     }
 }

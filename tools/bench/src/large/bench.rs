@@ -47,8 +47,14 @@ impl Bench<'_> {
         let setup = Setup { binary: self.binary, work: self.work, cgroup: Some(cgroup), settings };
         let mut server = Kvstore::start(setup).await?;
         progress!("loading {entries} entries into kvstore");
-        let loader =
-            Loader { port: server.port, entries, value_bytes: VALUE_BYTES, batch: LOAD_BATCH, connections: 4, limit: self.load_max() };
+        let loader = Loader {
+            port: server.port,
+            entries,
+            value_bytes: VALUE_BYTES,
+            batch: LOAD_BATCH,
+            connections: 4,
+            limit: self.load_max(),
+        };
         let took = match loader.run().await {
             Ok(took) => took,
             Err(error) => {

@@ -21,7 +21,12 @@ pub(super) struct MemoryRecorder {
 
 impl MemoryRecorder {
     pub(super) fn start(cgroup: Arc<Cgroup>) -> Self {
-        Self { watch: MemorySampler::start(Arc::clone(&cgroup)), cgroup, highest_loading: 0, loads: Vec::new() }
+        Self {
+            watch: MemorySampler::start(Arc::clone(&cgroup)),
+            cgroup,
+            highest_loading: 0,
+            loads: Vec::new(),
+        }
     }
 
     /// Ends the loading phase.
@@ -48,11 +53,19 @@ impl MemoryRecorder {
         self.highest_loading = self.highest_loading.max(self.watch.take_highest());
         let budget = (memory_mb << 20) as f64;
         let mib = |bytes: u64| bytes >> 20;
-        report.judge(targets::LARGE_OOM, self.cgroup.oom_kills()? as f64, "from the cgroup's events");
+        report.judge(
+            targets::LARGE_OOM,
+            self.cgroup.oom_kills()? as f64,
+            "from the cgroup's events",
+        );
 
         let rounds = || self.loads.iter().flat_map(|(_, rounds)| rounds.iter().copied());
         let highest = rounds().fold(self.highest_loading, u64::max);
-        let detail = format!("peak {} MiB, {} MiB outside of the rounds", mib(highest), mib(self.highest_loading));
+        let detail = format!(
+            "peak {} MiB, {} MiB outside of the rounds",
+            mib(highest),
+            mib(self.highest_loading)
+        );
         report.judge(targets::LARGE_MEMORY, highest as f64 / budget, detail);
 
         let Some(growth) = self.loads.iter().filter_map(|(_, rounds)| growth(rounds)).max() else {
@@ -64,7 +77,11 @@ impl MemoryRecorder {
             format!("{load} {} MiB", rounds.join(", "))
         };
         let shown: Vec<String> = self.loads.iter().map(show).collect();
-        report.judge(targets::LARGE_GROWTH, growth as f64 / budget, format!("peak of each round: {}", shown.join("; ")));
+        report.judge(
+            targets::LARGE_GROWTH,
+            growth as f64 / budget,
+            format!("peak of each round: {}", shown.join("; ")),
+        );
         Ok(())
     }
 }

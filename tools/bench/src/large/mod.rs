@@ -36,26 +36,47 @@ pub(crate) async fn run(settings: &Settings, large: &LargeSettings) -> Result<Re
     settings.check_only(&["reads", "puts"])?;
     let binary = kvstore::binary(settings.server.as_deref())?;
     let work = settings.work_dir()?;
-    let bench = Bench { binary: &binary, work: work.path(), schedule: settings.schedule(DEFAULTS), settings: large };
+    let bench = Bench {
+        binary: &binary,
+        work: work.path(),
+        schedule: settings.schedule(DEFAULTS),
+        settings: large,
+    };
     let mut described = settings.described(DEFAULTS);
     described.push(("entries", format!("{} of {VALUE_BYTES} bytes", large.entries)));
-    described.push(("memory cap", format!("{} MiB, of which --memory-mb {}", large.cap_mb, large.memory_mb)));
-    described.push(("random reads", format!("on the disk as it is, and limited to {} reads a second", large.disk_reads)));
+    described.push((
+        "memory cap",
+        format!("{} MiB, of which --memory-mb {}", large.cap_mb, large.memory_mb),
+    ));
+    described.push((
+        "random reads",
+        format!("on the disk as it is, and limited to {} reads a second", large.disk_reads),
+    ));
     let mut report = Report::new("large", Machine::here(), settings.purpose(), described);
     if let Err(why) = check_disk(&bench).and_then(|()| bench.cgroup("trial").map(drop)) {
         not_run(&mut report, &[READS, MEMORY, PUTS].concat(), &why);
         return Ok(report);
     }
-    let (before, wants) = (report.findings.len(), (settings.wants("reads"), settings.wants("puts")));
+    let (before, wants) =
+        (report.findings.len(), (settings.wants("reads"), settings.wants("puts")));
     if let Err(error) = measure(&bench, &mut report, wants).await {
-        let judged: Vec<&str> = report.findings.iter().skip(before).map(|finding| finding.target.name).collect();
-        let left: Vec<Target> = [READS, MEMORY, PUTS].concat().into_iter().filter(|target| !judged.contains(&target.name)).collect();
+        let judged: Vec<&str> =
+            report.findings.iter().skip(before).map(|finding| finding.target.name).collect();
+        let left: Vec<Target> = [READS, MEMORY, PUTS]
+            .concat()
+            .into_iter()
+            .filter(|target| !judged.contains(&target.name))
+            .collect();
         not_run(&mut report, &left, &error);
     }
     Ok(report)
 }
 
-async fn measure(bench: &Bench<'_>, report: &mut Report, (reads, puts): (bool, bool)) -> Result<()> {
+async fn measure(
+    bench: &Bench<'_>,
+    report: &mut Report,
+    (reads, puts): (bool, bool),
+) -> Result<()> {
     let cgroup = bench.cgroup("kvstore")?;
     let mut memory = memory::MemoryRecorder::start(Arc::clone(&cgroup));
     let outcome = async {
@@ -85,7 +106,12 @@ async fn measure(bench: &Bench<'_>, report: &mut Report, (reads, puts): (bool, b
 fn check_disk(bench: &Bench<'_>) -> Result<()> {
     let needed = (DISK_BYTES / ALL_ENTRIES * bench.settings.entries).max(2 << 30);
     let free = free_bytes(bench.work)?;
-    ensure!(free >= needed, "{} GiB of disk are needed, {} GiB are free; name another folder with --work-dir", needed >> 30, free >> 30);
+    ensure!(
+        free >= needed,
+        "{} GiB of disk are needed, {} GiB are free; name another folder with --work-dir",
+        needed >> 30,
+        free >> 30
+    );
     Ok(())
 }
 

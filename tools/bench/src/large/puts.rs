@@ -24,14 +24,21 @@ const FEW: &str = "the same on 100,000 keys";
 const HOT_MANY: &str = "PUT to 16 hot keys beside the first";
 const HOT_FEW: &str = "PUT to 16 hot keys beside the second";
 
-pub(super) async fn measure(bench: &Bench<'_>, server: &Kvstore, memory: &mut MemoryRecorder, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(
+    bench: &Bench<'_>,
+    server: &Kvstore,
+    memory: &mut MemoryRecorder,
+    report: &mut Report,
+) -> Result<()> {
     let cgroup = bench.cgroup("few-keys")?;
     let few = bench.loaded(&cgroup, SMALL_KEYS.min(bench.settings.entries)).await?;
     memory.begin("writes");
     let mut found = [const { (Vec::new(), Vec::new()) }; 2];
     for round in 1..=bench.schedule.rounds {
         progress!("{MANY}, round {round}");
-        for ((server, keys), (puts, hot)) in [(server, bench.settings.entries), (&few, SMALL_KEYS)].into_iter().zip(&mut found) {
+        for ((server, keys), (puts, hot)) in
+            [(server, bench.settings.entries), (&few, SMALL_KEYS)].into_iter().zip(&mut found)
+        {
             let (put, hot_put) = load(bench, server, keys.min(bench.settings.entries)).await?;
             puts.push(put);
             hot.push(hot_put);
@@ -50,7 +57,11 @@ pub(super) async fn measure(bench: &Bench<'_>, server: &Kvstore, memory: &mut Me
     let rate = finite(ratio.median(), "the rate of PUT")?;
     report.judge(targets::LARGE_PUT, rate, ratio.to_string());
     let p99 = finite(hot_many.p99_us / hot_few.p99_us, "p99 of PUT to hot keys")?;
-    let detail = format!("{:.2} ms against {:.2} ms, from the intended times", hot_many.p99_us / 1e3, hot_few.p99_us / 1e3);
+    let detail = format!(
+        "{:.2} ms against {:.2} ms, from the intended times",
+        hot_many.p99_us / 1e3,
+        hot_few.p99_us / 1e3
+    );
     report.judge(targets::LARGE_HOT_PUT, p99, detail);
     report.measurements.extend([many, few, hot_many, hot_few]);
     Ok(())
@@ -64,6 +75,7 @@ async fn load(bench: &Bench<'_>, server: &Kvstore, keys: u64) -> Result<(Sample,
     };
     let puts = load(Keys::Uniform(keys), CONNECTIONS, Pace::Closed);
     let hot = load(Keys::Cycle(HOT_KEYS), HOT_CONNECTIONS, Pace::Open(HOT_PER_SECOND));
-    let (puts, hot) = tokio::join!(puts.run_for(bench.schedule.time), hot.run_for(bench.schedule.time));
+    let (puts, hot) =
+        tokio::join!(puts.run_for(bench.schedule.time), hot.run_for(bench.schedule.time));
     Ok((puts?.sample()?, hot.context("PUT to hot keys")?.sample()?))
 }

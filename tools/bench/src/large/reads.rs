@@ -24,8 +24,17 @@ pub(super) async fn measure(
     memory: &mut MemoryRecorder,
     report: &mut Report,
 ) -> Result<()> {
-    let plan = Plan { operation: Operation::Get, keys: Keys::Uniform(bench.settings.entries), value_bytes: VALUE_BYTES };
-    let load = Load { server: server.server(), plan, connections: bench.settings.readers, pace: Pace::Closed };
+    let plan = Plan {
+        operation: Operation::Get,
+        keys: Keys::Uniform(bench.settings.entries),
+        value_bytes: VALUE_BYTES,
+    };
+    let load = Load {
+        server: server.server(),
+        plan,
+        connections: bench.settings.readers,
+        pace: Pace::Closed,
+    };
     progress!("warming up");
     load.run_for(bench.schedule.time).await?.sample()?;
     memory.begin("reads");
@@ -37,14 +46,20 @@ pub(super) async fn measure(
         return Ok(());
     }
     memory.begin("reads of the slower disk");
-    let limited = rounds(bench, &load, &format!("{LOAD}, {reads} disk reads a second"), memory).await?;
+    let limited =
+        rounds(bench, &load, &format!("{LOAD}, {reads} disk reads a second"), memory).await?;
     let rate = finite(limited.median, "the rate of reads")?;
     report.judge(LARGE_READS_DISK, rate / reads as f64, format!("{rate:.0} a second of {reads}"));
     report.measurements.push(limited);
     group.limit_disk_reads(None)
 }
 
-async fn rounds(bench: &Bench<'_>, load: &Load, name: &str, memory: &mut MemoryRecorder) -> Result<Measurement> {
+async fn rounds(
+    bench: &Bench<'_>,
+    load: &Load,
+    name: &str,
+    memory: &mut MemoryRecorder,
+) -> Result<Measurement> {
     let mut samples = Vec::new();
     for round in 1..=bench.schedule.rounds {
         progress!("{name}, round {round}");

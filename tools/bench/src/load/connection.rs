@@ -32,10 +32,17 @@ pub(super) struct Flight {
 
 impl Connection {
     pub(super) fn open(port: u16, protocol: Protocol) -> Result<Self> {
-        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).with_context(|| format!("connecting to port {port}"))?;
+        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))
+            .with_context(|| format!("connecting to port {port}"))?;
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
-        Ok(Self { stream, reader: Reader::new(protocol), request: Vec::new(), written: 0, flight: None })
+        Ok(Self {
+            stream,
+            reader: Reader::new(protocol),
+            request: Vec::new(),
+            written: 0,
+            flight: None,
+        })
     }
 
     pub(super) const fn stream(&self) -> &TcpStream {
@@ -48,7 +55,13 @@ impl Connection {
     }
 
     /// Sends the request with this number.
-    pub(super) fn send(&mut self, number: u64, requests: &mut Requests, intended: Instant, now: Instant) -> Result<()> {
+    pub(super) fn send(
+        &mut self,
+        number: u64,
+        requests: &mut Requests,
+        intended: Instant,
+        now: Instant,
+    ) -> Result<()> {
         self.request.clear();
         self.written = 0;
         let kind = requests.write(number, &mut self.request);
@@ -68,7 +81,11 @@ impl Connection {
                 Err(error) => return Err(error).context("reading an answer"),
             };
             if self.reader.feed(buffer.get(..count).unwrap_or_default())? {
-                return self.flight.take().map(Some).context("the server sent a response without a request");
+                return self
+                    .flight
+                    .take()
+                    .map(Some)
+                    .context("the server sent a response without a request");
             }
             // A short read has emptied the socket; epoll reports new data.
             if count < buffer.len() {

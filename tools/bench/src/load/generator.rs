@@ -97,7 +97,12 @@ struct Generator {
 impl Generator {
     fn new(load: &Load, stop: &Stop) -> Result<Self> {
         let (epoll, timer) = (epoll::create(epoll::CreateFlags::CLOEXEC)?, Timer::new()?);
-        epoll::add(&epoll, timer.descriptor(), epoll::EventData::new_u64(TIMER), epoll::EventFlags::IN | epoll::EventFlags::ET)?;
+        epoll::add(
+            &epoll,
+            timer.descriptor(),
+            epoll::EventData::new_u64(TIMER),
+            epoll::EventFlags::IN | epoll::EventFlags::ET,
+        )?;
         let Server { port, pid, dialect } = load.server;
         let requests = load.plan.prepare(dialect)?;
         let mut connections = Vec::with_capacity(load.connections);
@@ -105,7 +110,12 @@ impl Generator {
             let connection = Connection::open(port, dialect.protocol())?;
             // Edge-triggered, so that no request needs an `epoll_ctl`.
             let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::ET;
-            epoll::add(&epoll, connection.stream(), epoll::EventData::new_u64(index as u64), flags)?;
+            epoll::add(
+                &epoll,
+                connection.stream(),
+                epoll::EventData::new_u64(index as u64),
+                flags,
+            )?;
             connections.push(connection);
         }
         let empty = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3)?;
@@ -152,7 +162,9 @@ impl Generator {
         let mut now = Instant::now();
         loop {
             let next = self.pace.next(self.number, now, &self.stop);
-            let (intended, Some(index)) = (next, self.idle.front().copied()) else { return Ok(next != Next::Never) };
+            let (intended, Some(index)) = (next, self.idle.front().copied()) else {
+                return Ok(next != Next::Never);
+            };
             match intended {
                 Next::Never => return Ok(false),
                 Next::Later(at) => {
@@ -160,7 +172,8 @@ impl Generator {
                     return Ok(true);
                 }
                 Next::Due(intended) => {
-                    let connection = self.connections.get_mut(index).context("no connection with this index")?;
+                    let connection =
+                        self.connections.get_mut(index).context("no connection with this index")?;
                     connection.send(self.number, &mut self.requests, intended, now)?;
                     self.idle.pop_front();
                     self.number += 1;
@@ -185,7 +198,11 @@ impl Generator {
 
     /// Fails if a request has timed out.
     fn check_stuck(&self) -> Result<()> {
-        let longest = self.connections.iter().filter_map(|connection| Some(connection.flight()?.intended.elapsed())).max();
+        let longest = self
+            .connections
+            .iter()
+            .filter_map(|connection| Some(connection.flight()?.intended.elapsed()))
+            .max();
         match longest {
             Some(longest) if longest > REQUEST_MAX => bail!("no answer within {REQUEST_MAX:?}"),
             _ => Ok(()),
@@ -193,7 +210,8 @@ impl Generator {
     }
 
     fn resume(&mut self, index: usize, buffer: &mut [u8]) -> Result<()> {
-        let connection = self.connections.get_mut(index).context("an event of an unknown connection")?;
+        let connection =
+            self.connections.get_mut(index).context("an event of an unknown connection")?;
         let Some(flight) = connection.resume(buffer)? else { return Ok(()) };
         self.idle.push_back(index);
         self.count(flight, Instant::now())

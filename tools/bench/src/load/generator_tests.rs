@@ -40,7 +40,12 @@ async fn serve_router(router: Router) -> u16 {
 
 fn load(port: u16, operation: Operation, connections: usize, pace: Pace) -> Load {
     let server = Server { port, pid: std::process::id(), dialect: Dialect::Kvstore };
-    Load { server, plan: Plan { operation, keys: Keys::Uniform(100), value_bytes: 100 }, connections, pace }
+    Load {
+        server,
+        plan: Plan { operation, keys: Keys::Uniform(100), value_bytes: 100 },
+        connections,
+        pace,
+    }
 }
 
 async fn run(port: u16, per_second: f64, limit: Duration) -> Result<Latencies> {
@@ -57,7 +62,11 @@ async fn a_stall_is_charged_to_every_request_that_it_delayed() {
     let over = |histogram: &Histogram<u64>| histogram.len() - histogram.count_between(0, 400_000);
     // 800 ms at 200 a second delay 160 requests, and half of them by more than 400 ms.
     assert!(over(&found.reads) >= 70, "{} of 400 show the stall", over(&found.reads));
-    assert_eq!(found.from_sent.count_between(790_000, 100_000_000), 1, "one request met the stall itself");
+    assert_eq!(
+        found.from_sent.count_between(790_000, 100_000_000),
+        1,
+        "one request met the stall itself"
+    );
     let sample = found.sample().unwrap();
     assert!(sample.p90_us.unwrap() >= 300_000.0, "{sample:?}");
     assert!((sample.per_second - 200.0).abs() < 3.0, "{sample:?}");
@@ -88,7 +97,10 @@ async fn a_closed_loop_keeps_every_connection_busy_and_counts_what_it_takes() {
     assert!(reads > 100 && writes > 100, "{reads} reads and {writes} writes");
     let sample = found.sample().unwrap();
     assert_eq!(sample.requests, reads + writes);
-    assert!(sample.p50_us <= sample.p99_us && sample.p99_us <= sample.p999_us.unwrap(), "{sample:?}");
+    assert!(
+        sample.p50_us <= sample.p99_us && sample.p99_us <= sample.p999_us.unwrap(),
+        "{sample:?}"
+    );
     assert!(sample.usage.unwrap().generator_cores > 0.0, "{sample:?}");
 }
 
@@ -96,7 +108,10 @@ async fn a_closed_loop_keeps_every_connection_busy_and_counts_what_it_takes() {
 async fn a_closed_loop_that_meets_a_stall_as_long_as_itself_goes_on_and_counts_it() {
     let stall = Duration::from_millis(300);
     let port = serve(0, stall).await;
-    let found = load(port, Operation::Get, 1, Pace::Closed).run_for(Duration::from_millis(50)).await.unwrap();
+    let found = load(port, Operation::Get, 1, Pace::Closed)
+        .run_for(Duration::from_millis(50))
+        .await
+        .unwrap();
     assert!(found.seconds >= 0.6, "as long again as the stall, {} s", found.seconds);
     assert!(found.reads.len() > 10, "{} reads after the first", found.reads.len());
     assert!(found.reads.max() >= 290_000, "the stall counts, {} us", found.reads.max());
@@ -105,7 +120,11 @@ async fn a_closed_loop_that_meets_a_stall_as_long_as_itself_goes_on_and_counts_i
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_answer_that_is_no_success_fails_the_run() {
     let port = serve_router(Router::new()).await;
-    let error = run(port, 100.0, Duration::from_millis(100)).await.err().expect("404 is no result").to_string();
+    let error = run(port, 100.0, Duration::from_millis(100))
+        .await
+        .err()
+        .expect("404 is no result")
+        .to_string();
     assert!(error.contains("404"), "{error}");
 }
 
@@ -116,7 +135,9 @@ async fn requests_larger_than_a_socket_takes_at_once_arrive_whole() {
         assert_eq!(items["items"].as_array().expect("items").len(), 500);
         "x".repeat(3_000_000)
     };
-    let router = Router::new().route("/{*path}", axum::routing::post(handler)).layer(axum::extract::DefaultBodyLimit::disable());
+    let router = Router::new()
+        .route("/{*path}", axum::routing::post(handler))
+        .layer(axum::extract::DefaultBodyLimit::disable());
     let port = serve_router(router).await;
     let batch = Operation::Batch { items: 500, answer: super::BatchAnswer::Entries };
     let mut load = load(port, batch, 2, Pace::Open(20.0));

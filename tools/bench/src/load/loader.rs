@@ -55,7 +55,9 @@ impl Loader {
             }
             Ok::<(), anyhow::Error>(())
         };
-        tokio::time::timeout(self.limit, all).await.with_context(|| format!("loading took more than {:?}", self.limit))??;
+        tokio::time::timeout(self.limit, all)
+            .await
+            .with_context(|| format!("loading took more than {:?}", self.limit))??;
         Ok(started.elapsed())
     }
 
@@ -70,7 +72,10 @@ impl Loader {
             if to / REPORT_EVERY > from / REPORT_EVERY {
                 progress!("{to} entries");
             }
-            let body = batch_body((from..to).map(|position| scattered(position, self.entries)), self.value_bytes);
+            let body = batch_body(
+                (from..to).map(|position| scattered(position, self.entries)),
+                self.value_bytes,
+            );
             post(&mut http, Bytes::from(body), to - from).await?;
         }
     }

@@ -67,7 +67,12 @@ impl Stop {
     /// The same, with a limit on the number of requests.
     pub(crate) fn after_requests(limit: Duration, requests_max: u64) -> Self {
         let limit_nanos = nanos(limit);
-        Self { start: Instant::now(), limit_nanos, end_nanos: Arc::new(AtomicU64::new(limit_nanos)), requests_max }
+        Self {
+            start: Instant::now(),
+            limit_nanos,
+            end_nanos: Arc::new(AtomicU64::new(limit_nanos)),
+            requests_max,
+        }
     }
 
     /// Restarts the clock, since connecting is not part of the run.
@@ -88,7 +93,9 @@ impl Stop {
     /// Extends the run to twice the time from its start to `from`. Returns `false`, and changes nothing, if [`Stop::now`] ended the run.
     pub(super) fn extend(&self, from: Instant) -> bool {
         let end = nanos(from.saturating_duration_since(self.start)).saturating_mul(2);
-        self.end_nanos.compare_exchange(self.limit_nanos, end, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+        self.end_nanos
+            .compare_exchange(self.limit_nanos, end, Ordering::Relaxed, Ordering::Relaxed)
+            .is_ok()
     }
 
     /// The planned length of the run.
@@ -112,7 +119,11 @@ mod tests {
         let pace = Pace::Open(100.0);
         assert_eq!(pace.next(5, at(300), &stop), Next::Due(at(50)));
         assert_eq!(pace.next(40, at(300), &stop), Next::Later(at(400)));
-        assert_eq!(pace.next(99, at(5_000), &stop), Next::Due(at(990)), "what was intended before the end is sent after it");
+        assert_eq!(
+            pace.next(99, at(5_000), &stop),
+            Next::Due(at(990)),
+            "what was intended before the end is sent after it"
+        );
         assert_eq!(pace.next(100, at(300), &stop), Next::Never);
     }
 

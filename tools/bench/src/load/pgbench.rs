@@ -42,7 +42,20 @@ impl Pgbench {
         let script = dir.path().join("script.sql");
         std::fs::write(&script, self.script)?;
         let mut tool = Tool::new(&self.program);
-        tool.args(["-h", "127.0.0.1", "-U", "postgres", "-n", "-M", "prepared", "-j", THREADS, "-l", "--sampling-rate", LOGGED]);
+        tool.args([
+            "-h",
+            "127.0.0.1",
+            "-U",
+            "postgres",
+            "-n",
+            "-M",
+            "prepared",
+            "-j",
+            THREADS,
+            "-l",
+            "--sampling-rate",
+            LOGGED,
+        ]);
         tool.args(["-p", &self.port.to_string(), "-c", &connections.to_string()]);
         if time < Duration::from_secs(1) {
             tool.args(["-t", FEW]);
@@ -51,7 +64,11 @@ impl Pgbench {
         }
         tool.args(["-D", &format!("keys={}", self.keys), "-D", &format!("hot={HOT_KEY}")]);
         tool.args(["-D", &format!("value={}", crate::workload::value(0, VALUE_BYTES))]);
-        tool.arg("--log-prefix").arg(dir.path().join("log")).arg("-f").arg(&script).arg(&self.database);
+        tool.arg("--log-prefix")
+            .arg(dir.path().join("log"))
+            .arg("-f")
+            .arg(&script)
+            .arg(&self.database);
         let text = run_tool("pgbench", Command::from(tool), time + SPARE).await?;
         let mut latencies = Histogram::new_with_bounds(1, 60_000_000, 3)?;
         for file in std::fs::read_dir(dir.path())? {
@@ -68,7 +85,8 @@ impl Pgbench {
 fn read_log(text: &str, latencies: &mut Histogram<u64>) -> Result<()> {
     for line in text.lines() {
         let latency = line.split(' ').nth(2).and_then(|cell| cell.parse::<u64>().ok());
-        latencies.saturating_record(latency.with_context(|| format!("pgbench logged {line:?}"))?.max(1));
+        latencies
+            .saturating_record(latency.with_context(|| format!("pgbench logged {line:?}"))?.max(1));
     }
     Ok(())
 }
@@ -85,7 +103,15 @@ fn sample(text: &str, latencies: &Histogram<u64>) -> Result<Sample> {
     let per_second = after("tps =")?.parse()?;
     ensure!(failed == 0 && requests > 0, "transactions of pgbench failed: {}", text.trim());
     let at = |share: f64| latencies.value_at_quantile(share) as f64;
-    Ok(Sample { requests, per_second, p50_us: at(0.5), p99_us: at(0.99), p90_us: Some(at(0.9)), p999_us: None, usage: None })
+    Ok(Sample {
+        requests,
+        per_second,
+        p50_us: at(0.5),
+        p99_us: at(0.99),
+        p90_us: Some(at(0.9)),
+        p999_us: None,
+        usage: None,
+    })
 }
 
 #[cfg(test)]

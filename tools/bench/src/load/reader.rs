@@ -81,10 +81,16 @@ impl Reader {
             ParserState::Head if self.protocol == Protocol::Http => http_head(bytes),
             ParserState::Head => resp_head(bytes),
             ParserState::Body(left) => Ok(Some(part(bytes, left, ParserState::Body, None))),
-            ParserState::Chunk(left) => Ok(Some(part(bytes, left, ParserState::Chunk, Some(ParserState::ChunkSize)))),
+            ParserState::Chunk(left) => {
+                Ok(Some(part(bytes, left, ParserState::Chunk, Some(ParserState::ChunkSize))))
+            }
             ParserState::ChunkSize => match httparse::parse_chunk_size(bytes) {
-                Ok(httparse::Status::Complete((used, 0))) => Ok(Some((used, Some(ParserState::Trailer)))),
-                Ok(httparse::Status::Complete((used, size))) => Ok(Some((used, Some(ParserState::Chunk(usize::try_from(size)? + 2))))),
+                Ok(httparse::Status::Complete((used, 0))) => {
+                    Ok(Some((used, Some(ParserState::Trailer))))
+                }
+                Ok(httparse::Status::Complete((used, size))) => {
+                    Ok(Some((used, Some(ParserState::Chunk(usize::try_from(size)? + 2)))))
+                }
                 Ok(httparse::Status::Partial) => Ok(None),
                 Err(_) => bail!("invalid chunk size: {}", shown(bytes)),
             },
@@ -97,7 +103,12 @@ impl Reader {
 }
 
 /// Consumes up to `left` bytes: the state is `more` until all have arrived, and `then` after that.
-fn part(bytes: &[u8], left: usize, more: fn(usize) -> ParserState, then: Option<ParserState>) -> (usize, Option<ParserState>) {
+fn part(
+    bytes: &[u8],
+    left: usize,
+    more: fn(usize) -> ParserState,
+    then: Option<ParserState>,
+) -> (usize, Option<ParserState>) {
     match left.checked_sub(bytes.len()) {
         None | Some(0) => (left, then),
         Some(rest) => (bytes.len(), Some(more(rest))),
@@ -107,18 +118,27 @@ fn part(bytes: &[u8], left: usize, more: fn(usize) -> ParserState, then: Option<
 fn http_head(bytes: &[u8]) -> Result<Step> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
-    let parsed = head.parse(bytes).with_context(|| format!("invalid HTTP response: {}", shown(bytes)))?;
+    let parsed =
+        head.parse(bytes).with_context(|| format!("invalid HTTP response: {}", shown(bytes)))?;
     let httparse::Status::Complete(used) = parsed else { return Ok(None) };
     if !matches!(head.code, Some(200 | 201)) {
         bail!("answered {}: {}", head.code.unwrap_or_default(), shown(bytes));
     }
-    let value = |name: &str| head.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value);
+    let value = |name: &str| {
+        head.headers
+            .iter()
+            .find(|header| header.name.eq_ignore_ascii_case(name))
+            .map(|header| header.value)
+    };
     if let Some(length) = value("content-length") {
-        let length: usize = std::str::from_utf8(length)?.trim().parse().context("invalid Content-Length")?;
+        let length: usize =
+            std::str::from_utf8(length)?.trim().parse().context("invalid Content-Length")?;
         return Ok(Some((used, (length > 0).then_some(ParserState::Body(length)))));
     }
     match value("transfer-encoding") {
-        Some(coding) if coding.eq_ignore_ascii_case(b"chunked") => Ok(Some((used, Some(ParserState::ChunkSize)))),
+        Some(coding) if coding.eq_ignore_ascii_case(b"chunked") => {
+            Ok(Some((used, Some(ParserState::ChunkSize))))
+        }
         _ => bail!("a response without a length: {}", shown(bytes)),
     }
 }
@@ -130,8 +150,10 @@ fn resp_head(bytes: &[u8]) -> Result<Step> {
         Some((b'+' | b':', _)) => Ok(Some((end + 1, None))),
         // A missing key has the length -1. It is an error, since a workload must read existing keys.
         Some((b'$', length)) => {
-            let length = std::str::from_utf8(length).ok().and_then(|text| text.parse::<usize>().ok());
-            let length = length.with_context(|| format!("Redis has no such value: {}", shown(bytes)))?;
+            let length =
+                std::str::from_utf8(length).ok().and_then(|text| text.parse::<usize>().ok());
+            let length =
+                length.with_context(|| format!("Redis has no such value: {}", shown(bytes)))?;
             Ok(Some((end + 1, Some(ParserState::Body(length + 2)))))
         }
         _ => bail!("Redis answered {}", shown(bytes)),
@@ -150,13 +172,16 @@ mod tests {
     const EMPTY: &[u8] = b"HTTP/1.1 201 Created\r\ncontent-length: 0\r\n\r\n";
     const CHUNKED: &[u8] =
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n1A\r\nabcdefghijklmnopqrstuvwxyz\r\n0\r\n\r\n";
-    const TRAILED: &[u8] = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\nA: b\r\n\r\n";
+    const TRAILED: &[u8] =
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\nA: b\r\n\r\n";
 
     #[test]
     fn an_answer_ends_where_it_ends_however_it_is_cut() {
         let resp: [&[u8]; 3] = [b"+OK\r\n", b"$3\r\na\nb\r\n", b"$0\r\n\r\n"];
         let http = [PLAIN, EMPTY, CHUNKED, TRAILED].map(|answer| (Protocol::Http, answer));
-        for (protocol, answer) in http.into_iter().chain(resp.map(|answer| (Protocol::Resp, answer))) {
+        for (protocol, answer) in
+            http.into_iter().chain(resp.map(|answer| (Protocol::Resp, answer)))
+        {
             for cut in 1..answer.len() {
                 let mut reader = Reader::new(protocol);
                 let shown = String::from_utf8_lossy(answer);
@@ -165,7 +190,8 @@ mod tests {
                 assert!(reader.feed(answer).unwrap(), "the next one after {shown} cut at {cut}");
             }
             let mut reader = Reader::new(protocol);
-            let ends: Vec<bool> = answer.iter().map(|byte| reader.feed(&[*byte]).unwrap()).collect();
+            let ends: Vec<bool> =
+                answer.iter().map(|byte| reader.feed(&[*byte]).unwrap()).collect();
             assert_eq!(ends.iter().position(|whole| *whole), Some(answer.len() - 1));
         }
     }
@@ -183,7 +209,9 @@ mod tests {
             let error = Reader::new(protocol).feed(answer).unwrap_err();
             assert!(!format!("{error:#}").is_empty());
         }
-        let error = Reader::new(Protocol::Http).feed(b"HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\ngone").unwrap_err();
+        let error = Reader::new(Protocol::Http)
+            .feed(b"HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\ngone")
+            .unwrap_err();
         assert!(error.to_string().contains("404") && error.to_string().contains("gone"), "{error}");
     }
 }

@@ -40,7 +40,9 @@ impl RedisBenchmark {
     pub(crate) async fn run(&mut self, connections: usize, time: Duration) -> Result<Sample> {
         let rate = match self.rate {
             Some(rate) => rate,
-            None => self.run_requests(connections, 2_000.max(connections as u64 * 20)).await?.per_second,
+            None => {
+                self.run_requests(connections, 2_000.max(connections as u64 * 20)).await?.per_second
+            }
         };
         let requests = (rate * time.as_secs_f64()).max(1_000.0) as u64;
         let sample = self.run_requests(connections, requests).await?;
@@ -70,14 +72,16 @@ impl RedisBenchmark {
 
 /// Parses the row of a test. Columns are found by name.
 fn parse(text: &str, test: &str, requests: u64) -> Result<Sample> {
-    let mut rows = text.lines().map(cells).skip_while(|row| row.first().is_none_or(|cell| *cell != "test"));
+    let mut rows =
+        text.lines().map(cells).skip_while(|row| row.first().is_none_or(|cell| *cell != "test"));
     let names = rows.next().with_context(|| format!("no header in: {}", text.trim()))?;
     let row = rows
         .find(|row| row.first().is_some_and(|cell| cell.eq_ignore_ascii_case(test)))
         .with_context(|| format!("no row for {test} in: {}", text.trim()))?;
     let column = |name: &str| -> Result<f64> {
         let cell = names.iter().position(|found| *found == name).and_then(|at| row.get(at));
-        cell.and_then(|cell| cell.parse().ok()).with_context(|| format!("no {name} in: {}", text.trim()))
+        cell.and_then(|cell| cell.parse().ok())
+            .with_context(|| format!("no {name} in: {}", text.trim()))
     };
     let per_second = column("rps")?;
     ensure!(per_second > 0.0, "nothing was answered: {}", text.trim());
@@ -99,7 +103,10 @@ mod tests {
     #[test]
     fn a_row_is_a_rate_and_two_percentiles() {
         let sample = parse(GOOD, "set", 10).unwrap();
-        assert_eq!((sample.requests, sample.per_second, sample.p50_us, sample.p99_us), (10, 12345.5, 4000.0, 7500.0));
+        assert_eq!(
+            (sample.requests, sample.per_second, sample.p50_us, sample.p99_us),
+            (10, 12345.5, 4000.0, 7500.0)
+        );
     }
 
     #[test]

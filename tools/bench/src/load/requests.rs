@@ -81,7 +81,10 @@ impl Made {
     fn write(&self, number: u64, out: &mut Vec<u8>) -> Option<Kind> {
         let place = usize::try_from(number).unwrap_or(0) % self.ends.len().max(1);
         let (end, kind) = *self.ends.get(place)?;
-        let start = place.checked_sub(1).and_then(|before| self.ends.get(before)).map_or(0, |(end, _)| *end);
+        let start = place
+            .checked_sub(1)
+            .and_then(|before| self.ends.get(before))
+            .map_or(0, |(end, _)| *end);
         out.extend_from_slice(self.bytes.get(start..end)?);
         Some(kind)
     }
@@ -98,9 +101,20 @@ impl Plan {
             _ => Vec::new(),
         };
         let values = Values::new(TEXT_BYTES, value_bytes, &mut random);
-        let mut requests =
-            Requests { plan: self, dialect, random, values, draws, body: Vec::new(), keys: Vec::new(), made: Made::default() };
-        if matches!(keys, Keys::One(_) | Keys::Uniform(..=MADE_KEYS_MAX) | Keys::Zipfian(..=MADE_KEYS_MAX)) {
+        let mut requests = Requests {
+            plan: self,
+            dialect,
+            random,
+            values,
+            draws,
+            body: Vec::new(),
+            keys: Vec::new(),
+            made: Made::default(),
+        };
+        if matches!(
+            keys,
+            Keys::One(_) | Keys::Uniform(..=MADE_KEYS_MAX) | Keys::Zipfian(..=MADE_KEYS_MAX)
+        ) {
             let mut made = Made::default();
             for number in 0..MADE_MAX as u64 {
                 let kind = requests.make(number, &mut made.bytes);
@@ -125,7 +139,11 @@ impl Requests {
         match self.plan.operation {
             Operation::Get => self.get(number, out),
             Operation::Put => self.put(number, out),
-            Operation::Mix { reads_percent } if self.random.random_range(0..100) < reads_percent => self.get(number, out),
+            Operation::Mix { reads_percent }
+                if self.random.random_range(0..100) < reads_percent =>
+            {
+                self.get(number, out)
+            }
             Operation::Mix { .. } => self.put(number, out),
             Operation::Page { entries } => {
                 let key = self.key(number);
@@ -169,7 +187,9 @@ impl Requests {
     fn choose_batch(&mut self, number: u64, items: u64) {
         self.keys.clear();
         match self.plan.keys {
-            Keys::Scattered(count) => self.keys.extend((0..items).map(|item| scattered(number * items + item, count))),
+            Keys::Scattered(count) => {
+                self.keys.extend((0..items).map(|item| scattered(number * items + item, count)))
+            }
             Keys::Uniform(count) | Keys::Zipfian(count) | Keys::Cycle(count) => {
                 let batches = (count / items).max(1);
                 let batch = self.random.random_range(0..batches);
@@ -212,7 +232,9 @@ mod tests {
     #[test]
     fn the_most_popular_key_has_the_zipfians_share() {
         let draws = zipfian(1_000, &mut SmallRng::seed_from_u64(1)).unwrap();
-        let share = |key: u64| draws.iter().filter(|draw| u64::from(**draw) == key).count() as f64 / DRAWS as f64;
+        let share = |key: u64| {
+            draws.iter().filter(|draw| u64::from(**draw) == key).count() as f64 / DRAWS as f64
+        };
         let sum: f64 = (1..=1_000).map(|rank| f64::from(rank).powf(-THETA)).sum();
         assert!((share(scattered(0, 1_000)) - 1.0 / sum).abs() < 0.002);
         assert!((share(scattered(1, 1_000)) - 2_f64.powf(-THETA) / sum).abs() < 0.002);
@@ -222,21 +244,28 @@ mod tests {
     #[test]
     fn a_mix_has_its_share_of_reads() {
         let mut requests = requests(Operation::Mix { reads_percent: 95 }, Keys::Uniform(100));
-        let reads = (0..10_000).filter(|number| requests.write(*number, &mut Vec::new()) == Kind::Read).count();
+        let reads = (0..10_000)
+            .filter(|number| requests.write(*number, &mut Vec::new()) == Kind::Read)
+            .count();
         assert!((9_300..9_700).contains(&reads), "{reads} of 10,000");
     }
 
     #[test]
     fn no_key_is_twice_in_a_batch() {
         for keys in [Keys::Uniform(1_000), Keys::Scattered(1_000)] {
-            let mut requests = requests(Operation::Batch { items: 10, answer: BatchAnswer::Entries }, keys);
+            let mut requests =
+                requests(Operation::Batch { items: 10, answer: BatchAnswer::Entries }, keys);
             let mut met = HashSet::new();
             for number in 0..100 {
                 requests.choose_batch(number, 10);
                 assert_eq!(requests.keys.iter().collect::<HashSet<_>>().len(), 10, "{keys:?}");
                 met.extend(requests.keys.clone());
             }
-            assert!(met.iter().all(|key| *key < 1_000) && met.len() > 500, "{keys:?} met {}", met.len());
+            assert!(
+                met.iter().all(|key| *key < 1_000) && met.len() > 500,
+                "{keys:?} met {}",
+                met.len()
+            );
         }
     }
 
@@ -251,7 +280,8 @@ mod tests {
 
     #[test]
     fn redis_has_no_pages() {
-        let plan = Plan { operation: Operation::Page { entries: 5 }, keys: Keys::One(1), value_bytes: 1 };
+        let plan =
+            Plan { operation: Operation::Page { entries: 5 }, keys: Keys::One(1), value_bytes: 1 };
         assert!(plan.prepare(Dialect::Redis).is_err());
     }
 }

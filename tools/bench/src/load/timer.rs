@@ -6,7 +6,10 @@ use std::time::Instant;
 use anyhow::Result;
 use rustix::{
     fd::OwnedFd,
-    time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime},
+    time::{
+        Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+        timerfd_settime,
+    },
 };
 
 /// A file descriptor that becomes readable when the timer expires.
@@ -17,7 +20,10 @@ pub(super) struct Timer {
 
 impl Timer {
     pub(super) fn new() -> Result<Self> {
-        let descriptor = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
+        let descriptor = timerfd_create(
+            TimerfdClockId::Monotonic,
+            TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC,
+        )?;
         Ok(Self { descriptor, armed: None })
     }
 
@@ -33,8 +39,15 @@ impl Timer {
         let left = at.saturating_duration_since(now);
         let none = Timespec { tv_sec: 0, tv_nsec: 0 };
         // A value of zero would disarm the timer.
-        let value = Timespec { tv_sec: i64::try_from(left.as_secs())?, tv_nsec: i64::from(left.subsec_nanos()).max(1) };
-        timerfd_settime(&self.descriptor, TimerfdTimerFlags::empty(), &Itimerspec { it_interval: none, it_value: value })?;
+        let value = Timespec {
+            tv_sec: i64::try_from(left.as_secs())?,
+            tv_nsec: i64::from(left.subsec_nanos()).max(1),
+        };
+        timerfd_settime(
+            &self.descriptor,
+            TimerfdTimerFlags::empty(),
+            &Itimerspec { it_interval: none, it_value: value },
+        )?;
         self.armed = Some(at);
         Ok(())
     }

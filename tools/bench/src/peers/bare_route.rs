@@ -25,7 +25,9 @@ pub(crate) async fn serve(port: u16, entry: &Path, out: &mut (dyn Write + Send))
     };
     let router = Router::new().route(&format!("{BASE}/kv/{{*key}}"), get(handler));
     // Nagle's algorithm would delay responses.
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?.tap_io(|stream| drop(stream.set_nodelay(true)));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+        .await?
+        .tap_io(|stream| drop(stream.set_nodelay(true)));
     writeln!(out, "the bare route listens on http://127.0.0.1:{port}")?;
     Ok(axum::serve(listener, router).await?)
 }
@@ -41,12 +43,16 @@ impl BareRoute {
     pub(crate) async fn start(work: &Path, entry: &Bytes) -> Result<Self> {
         let (port, file) = (free_port()?, work.join("entry.json"));
         std::fs::write(&file, entry)?;
-        let mut command = Command::new(std::env::current_exe().context("the path of this program")?);
+        let mut command =
+            Command::new(std::env::current_exe().context("the path of this program")?);
         command.arg("bare-route").arg("--port").arg(port.to_string()).arg("--entry").arg(&file);
         let mut process = Process::start("the bare route", command, work.join("bare-route.txt"))?;
         process.wait_ready(|| async { Http::connect(port).await.is_ok() }).await?;
         let answer = Http::connect(port).await?.get(&key_path(HOT_KEY)).await?;
-        ensure!(answer.status.is_success() && answer.body == *entry, "the bare route answered {answer:?}");
+        ensure!(
+            answer.status.is_success() && answer.body == *entry,
+            "the bare route answered {answer:?}"
+        );
         Ok(Self { process, port })
     }
 

@@ -67,7 +67,12 @@ impl Etcd {
     async fn load(&self) -> Result<()> {
         let operation = Operation::Batch { items: BATCH_ITEMS, answer: BatchAnswer::Minimal };
         let plan = Plan { operation, keys: Keys::Scattered(keys()), value_bytes: VALUE_BYTES };
-        let load = Load { server: self.server(), plan, connections: LOADING_CONNECTIONS, pace: Pace::Closed };
+        let load = Load {
+            server: self.server(),
+            plan,
+            connections: LOADING_CONNECTIONS,
+            pace: Pace::Closed,
+        };
         let stop = Stop::after_requests(LOADING_MAX, keys().div_ceil(BATCH_ITEMS as u64));
         load.run(stop).await.context("loading etcd").map(drop)
     }
@@ -76,9 +81,15 @@ impl Etcd {
     pub(crate) async fn check(&self) -> Result<()> {
         let mut http = Http::connect(self.port).await?;
         let encoded = |text: &str| BASE64_STANDARD.encode(text);
-        let all = format!(r#"{{"key":"{}","range_end":"AA==","count_only":true}}"#, encoded(&key(0)));
+        let all =
+            format!(r#"{{"key":"{}","range_end":"AA==","count_only":true}}"#, encoded(&key(0)));
         let found: Range = http.post_json("/v3/kv/range", all).await?;
-        ensure!(found.count == keys().to_string(), "etcd holds {} keys instead of {}", found.count, keys());
+        ensure!(
+            found.count == keys().to_string(),
+            "etcd holds {} keys instead of {}",
+            found.count,
+            keys()
+        );
         let one = format!(r#"{{"key":"{}"}}"#, encoded(&key(HOT_KEY)));
         let found: Range = http.post_json("/v3/kv/range", one).await?;
         let value = found.kvs.first().context("etcd does not have the hot key")?;
@@ -107,8 +118,13 @@ async fn spawn_one(dir: &Path) -> Result<(Process, u16)> {
 /// Starts the members of a cluster, each a process with a port for clients.
 pub(crate) fn spawn(dir: &Path, members: usize) -> Result<Vec<(Process, u16)>> {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
-    let ports = (0..members).map(|_| Ok((free_port()?, free_port()?))).collect::<Result<Vec<_>>>()?;
-    let cluster: Vec<_> = ports.iter().enumerate().map(|(member, (_, peer))| format!("bench-{member}={}", url(*peer))).collect();
+    let ports =
+        (0..members).map(|_| Ok((free_port()?, free_port()?))).collect::<Result<Vec<_>>>()?;
+    let cluster: Vec<_> = ports
+        .iter()
+        .enumerate()
+        .map(|(member, (_, peer))| format!("bench-{member}={}", url(*peer)))
+        .collect();
     let mut spawned = Vec::new();
     for (member, (port, peer)) in ports.into_iter().enumerate() {
         let name = format!("bench-{member}");
@@ -116,8 +132,20 @@ pub(crate) fn spawn(dir: &Path, members: usize) -> Result<Vec<(Process, u16)>> {
         let mut command = Command::new("etcd");
         command.args(["--name", &name, "--logger", "zap", "--log-level", "error"]);
         command.arg("--data-dir").arg(dir.join(&name)).current_dir(dir);
-        command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url, "--listen-peer-urls", &peer_url]);
-        command.args(["--initial-advertise-peer-urls", &peer_url, "--initial-cluster", &cluster.join(",")]);
+        command.args([
+            "--listen-client-urls",
+            &client_url,
+            "--advertise-client-urls",
+            &client_url,
+            "--listen-peer-urls",
+            &peer_url,
+        ]);
+        command.args([
+            "--initial-advertise-peer-urls",
+            &peer_url,
+            "--initial-cluster",
+            &cluster.join(","),
+        ]);
         command.arg("--quota-backend-bytes").arg(QUOTA_BYTES.to_string());
         // The user's settings must not change the results.
         for (name, _) in std::env::vars_os() {

@@ -36,7 +36,10 @@ impl Redis {
         let dir = tempfile::Builder::new().prefix("redis-").tempdir_in(work)?;
         let port = free_port()?;
         let mut command = Command::new("redis-server");
-        command.args(["--bind", "127.0.0.1", "--port", &port.to_string()]).arg("--dir").arg(dir.path());
+        command
+            .args(["--bind", "127.0.0.1", "--port", &port.to_string()])
+            .arg("--dir")
+            .arg(dir.path());
         command.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);
         // An AOF rewrite during a round would slow Redis down and make kvstore look better.
         command.args(["--auto-aof-rewrite-percentage", "0"]);
@@ -63,7 +66,10 @@ impl Redis {
             ensure!(state.contains(wanted), "Redis does not say {wanted}: {state}");
         }
         let answer = connection.ask(&format!("GET {}\r\n", key(HOT_KEY)), 1).await?;
-        ensure!(answer.trim_end().len() == VALUE_BYTES, "Redis gave {answer} for a key that was loaded");
+        ensure!(
+            answer.trim_end().len() == VALUE_BYTES,
+            "Redis gave {answer} for a key that was loaded"
+        );
         let answer = connection.ask(&format!("GET {BENCHMARK_HOT_KEY}\r\n"), 1).await?;
         ensure!(answer.trim_end().len() == VALUE_BYTES, "Redis gave {answer} for the hot key");
         Ok(())
@@ -76,10 +82,14 @@ impl Redis {
 
 async fn load(port: u16) -> Result<()> {
     let mut connection = Connection::open(port).await?;
-    connection.set_all(std::iter::once((BENCHMARK_HOT_KEY.to_owned(), value(0, VALUE_BYTES)))).await?;
+    connection
+        .set_all(std::iter::once((BENCHMARK_HOT_KEY.to_owned(), value(0, VALUE_BYTES))))
+        .await?;
     let numbers: Vec<u64> = (0..keys()).collect();
     for chunk in numbers.chunks(usize::try_from(LOADING_CHUNK)?) {
-        connection.set_all(chunk.iter().map(|number| (key(*number), value(*number, VALUE_BYTES)))).await?;
+        connection
+            .set_all(chunk.iter().map(|number| (key(*number), value(*number, VALUE_BYTES))))
+            .await?;
     }
     Ok(())
 }
@@ -89,7 +99,8 @@ struct Connection(BufReader<TcpStream>);
 
 impl Connection {
     async fn open(port: u16) -> Result<Self> {
-        let mut connection = Self(BufReader::new(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?));
+        let mut connection =
+            Self(BufReader::new(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?));
         connection.0.write_all(b"PING\r\n").await?;
         let line = connection.line().await?;
         ensure!(line == "+PONG", "Redis answered {line} to PING");
@@ -122,7 +133,10 @@ impl Connection {
             return Ok(lines.join(" "));
         }
         let head = self.line().await?;
-        let length: usize = head.strip_prefix('$').and_then(|text| text.parse().ok()).with_context(|| format!("Redis answered {head}"))?;
+        let length: usize = head
+            .strip_prefix('$')
+            .and_then(|text| text.parse().ok())
+            .with_context(|| format!("Redis answered {head}"))?;
         let mut bytes = vec![0; length + 2];
         self.0.read_exact(&mut bytes).await?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())

@@ -14,16 +14,23 @@ const BAR_MAX: f64 = 540.0;
 
 /// Draws the chart. It has an opaque background, so that it is readable on a dark page too.
 pub(super) fn draw(all: &[Measurement]) -> String {
-    let of = |load: &str, peer| all.iter().find(|found| found.connections == CONNECTIONS && found.load == load && found.peer == peer);
+    let of = |load: &str, peer| {
+        all.iter().find(|found| {
+            found.connections == CONNECTIONS && found.load == load && found.peer == peer
+        })
+    };
     let loads: Vec<(&str, [f64; 3])> = all
         .iter()
         .filter(|found| found.peer == PEERS[0] && found.connections == CONNECTIONS)
         .filter_map(|found| match PEERS.map(|peer| of(&found.load, peer)) {
-            [Some(ours), Some(redis), Some(etcd)] => Some((found.load.as_str(), [ours.median, redis.median, etcd.median])),
+            [Some(ours), Some(redis), Some(etcd)] => {
+                Some((found.load.as_str(), [ours.median, redis.median, etcd.median]))
+            }
             _ => None,
         })
         .collect();
-    let most = loads.iter().flat_map(|(_, rates)| rates).fold(1.0, |most: f64, rate| most.max(*rate));
+    let most =
+        loads.iter().flat_map(|(_, rates)| rates).fold(1.0, |most: f64, rate| most.max(*rate));
     let height = 16.0 + LOAD_HEIGHT * loads.len() as f64;
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" font-family=\"system-ui, sans-serif\" font-size=\"12\">\n\
@@ -31,7 +38,9 @@ pub(super) fn draw(all: &[Measurement]) -> String {
     );
     for (number, (load, rates)) in loads.iter().enumerate() {
         let top = 24.0 + LOAD_HEIGHT * number as f64;
-        svg += &format!("<text x=\"12\" y=\"{top}\" font-weight=\"600\" fill=\"#0f172a\">{load}</text>\n");
+        svg += &format!(
+            "<text x=\"12\" y=\"{top}\" font-weight=\"600\" fill=\"#0f172a\">{load}</text>\n"
+        );
         for (place, (peer, rate)) in PEERS.iter().zip(rates).enumerate() {
             let y = top + 7.0 + (BAR_HEIGHT + 2.0) * place as f64;
             let (length, middle) = ((rate / most * BAR_MAX).max(1.0), y + BAR_HEIGHT * 0.75);

@@ -78,18 +78,28 @@ pub(crate) const REQUESTS: Unit = Unit { name: "requests", per_request: 1.0 };
 impl Measurement {
     /// The ratio of this rate to another one.
     pub(crate) fn over(&self, other: &Self) -> Ratio {
-        let rounds = self.rounds.iter().zip(&other.rounds).map(|(ours, theirs)| ours / theirs).collect();
+        let rounds =
+            self.rounds.iter().zip(&other.rounds).map(|(ours, theirs)| ours / theirs).collect();
         Ratio { ours: self.median, theirs: other.median, rounds }
     }
 
     /// Aggregates the rounds of a workload: rates and latencies are medians over the rounds.
-    pub(crate) fn of(load: &str, peer: &'static str, connections: usize, unit: Unit, samples: &[Sample]) -> Self {
+    pub(crate) fn of(
+        load: &str,
+        peer: &'static str,
+        connections: usize,
+        unit: Unit,
+        samples: &[Sample],
+    ) -> Self {
         let all = |of: fn(&Sample) -> f64| samples.iter().map(of).collect::<Vec<f64>>();
         let middle = |of: fn(&Sample) -> Option<f64>| -> Option<f64> {
             let told: Option<Vec<f64>> = samples.iter().map(of).collect();
             told.filter(|told| !told.is_empty()).map(|told| median(&told))
         };
-        let rounds: Vec<f64> = all(|sample| sample.per_second).into_iter().map(|rate| rate * unit.per_request).collect();
+        let rounds: Vec<f64> = all(|sample| sample.per_second)
+            .into_iter()
+            .map(|rate| rate * unit.per_request)
+            .collect();
         Self {
             load: load.to_owned(),
             peer,
@@ -103,7 +113,9 @@ impl Measurement {
             p90_us: middle(|sample| sample.p90_us),
             p999_us: middle(|sample| sample.p999_us),
             usage: usage(samples),
-            server_us: middle(|sample| sample.usage.map(|usage| usage.server_cores * 1e6 / sample.per_second)),
+            server_us: middle(|sample| {
+                sample.usage.map(|usage| usage.server_cores * 1e6 / sample.per_second)
+            }),
         }
     }
 }
@@ -113,7 +125,11 @@ fn usage(samples: &[Sample]) -> Option<Usage> {
     let told: Vec<Usage> = samples.iter().map(|sample| sample.usage).collect::<Option<_>>()?;
     let middle = |of: fn(&Usage) -> f64| median(&told.iter().map(of).collect::<Vec<f64>>());
     let last = told.last()?;
-    Some(Usage { server_cores: middle(|usage| usage.server_cores), generator_cores: middle(|usage| usage.generator_cores), ..*last })
+    Some(Usage {
+        server_cores: middle(|usage| usage.server_cores),
+        generator_cores: middle(|usage| usage.generator_cores),
+        ..*last
+    })
 }
 
 /// The median. With an even number of values it is the mean of the middle two, and without values NaN.
@@ -122,7 +138,11 @@ pub(crate) fn median(values: &[f64]) -> f64 {
     sorted.sort_by(f64::total_cmp);
     let middle = sorted.len() / 2;
     let at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);
-    if sorted.len() % 2 == 1 { at(middle) } else { f64::midpoint(at(middle.wrapping_sub(1)), at(middle)) }
+    if sorted.len() % 2 == 1 {
+        at(middle)
+    } else {
+        f64::midpoint(at(middle.wrapping_sub(1)), at(middle))
+    }
 }
 
 #[cfg(test)]

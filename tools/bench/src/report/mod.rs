@@ -49,7 +49,12 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) const fn new(command: &'static str, machine: Machine, purpose: Purpose, settings: Vec<(&'static str, String)>) -> Self {
+    pub(crate) const fn new(
+        command: &'static str,
+        machine: Machine,
+        purpose: Purpose,
+        settings: Vec<(&'static str, String)>,
+    ) -> Self {
         Self {
             command,
             machine,
@@ -63,23 +68,44 @@ impl Report {
     }
 
     /// The ratio of two servers' rates under the same workload, if both were measured.
-    pub(crate) fn ratio(&self, load: &str, [peer, other]: [&str; 2], connections: usize) -> Option<Ratio> {
-        Some(self.measurement(load, peer, connections)?.over(self.measurement(load, other, connections)?))
+    pub(crate) fn ratio(
+        &self,
+        load: &str,
+        [peer, other]: [&str; 2],
+        connections: usize,
+    ) -> Option<Ratio> {
+        Some(self.measurement(load, peer, connections)?.over(self.measurement(
+            load,
+            other,
+            connections,
+        )?))
     }
 
     fn measurement(&self, load: &str, peer: &str, connections: usize) -> Option<&Measurement> {
-        self.measurements.iter().find(|found| found.load == load && found.peer == peer && found.connections == connections)
+        self.measurements.iter().find(|found| {
+            found.load == load && found.peer == peer && found.connections == connections
+        })
     }
 
     /// Compares a measured value with its target, and records the verdict.
     pub(crate) fn judge(&mut self, target: Target, figure: f64, detail: impl Into<String>) {
         let verdict = target.judge(figure);
-        self.findings.push(Finding { target, figure: Some(figure), verdict, detail: detail.into() });
+        self.findings.push(Finding {
+            target,
+            figure: Some(figure),
+            verdict,
+            detail: detail.into(),
+        });
     }
 
     /// Records why a target could not be measured.
     pub(crate) fn not_run(&mut self, target: Target, why: impl Into<String>) {
-        self.findings.push(Finding { target, figure: None, verdict: Verdict::NotRun, detail: why.into() });
+        self.findings.push(Finding {
+            target,
+            figure: None,
+            verdict: Verdict::NotRun,
+            detail: why.into(),
+        });
     }
 
     /// Records why a measurement without a target could not run, once per reason.
@@ -110,10 +136,18 @@ impl Report {
             writeln!(out, "{name}: {value}")?;
         }
         if !self.measurements.is_empty() {
-            writeln!(out, "\nThroughput (closed loop)\n{}", tables::measurements(&self.measurements, |of| self.ours(of)))?;
+            writeln!(
+                out,
+                "\nThroughput (closed loop)\n{}",
+                tables::measurements(&self.measurements, |of| self.ours(of))
+            )?;
         }
         if !self.latencies.is_empty() {
-            writeln!(out, "\nLatency at a fixed rate (open loop, from the intended send time)\n{}", tables::latencies(&self.latencies))?;
+            writeln!(
+                out,
+                "\nLatency at a fixed rate (open loop, from the intended send time)\n{}",
+                tables::latencies(&self.latencies)
+            )?;
             if tables::is_any_busy(&self.latencies) {
                 writeln!(out, "{}", tables::BUSY)?;
             }
@@ -129,12 +163,14 @@ impl Report {
 
     /// Writes the report as JSON.
     pub(crate) fn save(&self, path: &Path) -> Result<()> {
-        std::fs::write(path, serde_json::to_vec_pretty(self)?).with_context(|| format!("writing {}", path.display()))
+        std::fs::write(path, serde_json::to_vec_pretty(self)?)
+            .with_context(|| format!("writing {}", path.display()))
     }
 
     /// Writes the rates as an SVG chart.
     pub(crate) fn draw(&self, path: &Path) -> Result<()> {
-        std::fs::write(path, chart::draw(&self.measurements)).with_context(|| format!("writing {}", path.display()))
+        std::fs::write(path, chart::draw(&self.measurements))
+            .with_context(|| format!("writing {}", path.display()))
     }
 
     /// The ratio of kvstore's rate to this one, under the same workload.
@@ -149,10 +185,24 @@ mod tests {
     use crate::{load::Sample, targets, usage::Usage};
 
     fn report() -> Report {
-        let mut report = Report::new("bench", Machine::here(), Purpose::Judge, vec![("rounds", "3".to_owned())]);
+        let mut report =
+            Report::new("bench", Machine::here(), Purpose::Judge, vec![("rounds", "3".to_owned())]);
         for (peer, rates) in [("kvstore", [50.0, 80.0, 60.0]), ("redis", [100.0, 90.0, 120.0])] {
-            let usage = Some(Usage { server_cores: 1.2, generator_cores: 0.6, resident: 70 << 20, anonymous: 50 << 20 });
-            let sample = Sample { requests: 1, per_second: 0.0, p50_us: 10.0, p99_us: 20.0, p90_us: Some(15.0), p999_us: None, usage };
+            let usage = Some(Usage {
+                server_cores: 1.2,
+                generator_cores: 0.6,
+                resident: 70 << 20,
+                anonymous: 50 << 20,
+            });
+            let sample = Sample {
+                requests: 1,
+                per_second: 0.0,
+                p50_us: 10.0,
+                p99_us: 20.0,
+                p90_us: Some(15.0),
+                p999_us: None,
+                usage,
+            };
             let samples = rates.map(|per_second| Sample { per_second, ..sample });
             report.measurements.push(Measurement::of("put", peer, 64, REQUESTS, &samples));
         }
@@ -163,7 +213,10 @@ mod tests {
     fn a_ratio_is_that_of_the_rounds_and_not_of_the_medians() {
         let report = report();
         let ratio = report.ratio("put", ["kvstore", "redis"], 64).unwrap();
-        assert_eq!((ratio.median(), ratio.to_string().as_str()), (0.5, "60 against 100 a second; by rounds 0.50 0.89 0.50"));
+        assert_eq!(
+            (ratio.median(), ratio.to_string().as_str()),
+            (0.5, "60 against 100 a second; by rounds 0.50 0.89 0.50")
+        );
         assert!(report.ratio("put", ["kvstore", "redis"], 1).is_none());
         let text = tables::measurements(&report.measurements, |of| report.ours(of)).to_string();
         let redis = text.lines().find(|line| line.contains("redis")).unwrap();
@@ -179,7 +232,15 @@ mod tests {
         let etcd = Measurement { peer: "etcd", median: 30.0, ..report.measurements[0].clone() };
         report.measurements.push(etcd);
         let svg = chart::draw(&report.measurements);
-        for part in [">put</text>", ">kvstore</text>", ">60</text>", ">100</text>", "width=\"540\"", ">etcd</text>", ">30</text>"] {
+        for part in [
+            ">put</text>",
+            ">kvstore</text>",
+            ">60</text>",
+            ">100</text>",
+            "width=\"540\"",
+            ">etcd</text>",
+            ">30</text>",
+        ] {
             assert!(svg.contains(part), "{part} in {svg}");
         }
     }

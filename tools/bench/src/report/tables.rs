@@ -8,13 +8,28 @@ use super::{
 };
 use crate::usage::Usage;
 
-pub(super) fn measurements(all: &[Measurement], ours: impl Fn(&Measurement) -> Option<f64>) -> Table {
-    let names = ["Load", "Conns", "Server", "Per second", "Unit", "kvstore/it", "p50 ms", "p99 ms", "CPU us/req"];
+pub(super) fn measurements(
+    all: &[Measurement],
+    ours: impl Fn(&Measurement) -> Option<f64>,
+) -> Table {
+    let names = [
+        "Load",
+        "Conns",
+        "Server",
+        "Per second",
+        "Unit",
+        "kvstore/it",
+        "p50 ms",
+        "p99 ms",
+        "CPU us/req",
+    ];
     let mut table = table(&[&names[..], &USAGE].concat());
     let mut load = None;
     for found in all {
-        let same = load.replace((&found.load, found.connections)) == Some((&found.load, found.connections));
-        let against = ours(found).filter(|_| found.peer != "kvstore").map(|ratio| format!("{ratio:.2}"));
+        let same = load.replace((&found.load, found.connections))
+            == Some((&found.load, found.connections));
+        let against =
+            ours(found).filter(|_| found.peer != "kvstore").map(|ratio| format!("{ratio:.2}"));
         let mut row = vec![
             if same { String::new() } else { found.load.clone() },
             found.connections.to_string(),
@@ -33,11 +48,13 @@ pub(super) fn measurements(all: &[Measurement], ours: impl Fn(&Measurement) -> O
 }
 
 pub(super) fn latencies(all: &[Latency]) -> Table {
-    let names = ["Load", "Of peak", "Server", "Per second", "p50 ms", "p90 ms", "p99 ms", "p99.9 ms"];
+    let names =
+        ["Load", "Of peak", "Server", "Per second", "p50 ms", "p90 ms", "p99 ms", "p99.9 ms"];
     let mut table = table(&[&names[..], &USAGE].concat());
     let mut load = None;
     for found in all {
-        let same = load.replace((&found.load, found.percent_of_peak)) == Some((&found.load, found.percent_of_peak));
+        let same = load.replace((&found.load, found.percent_of_peak))
+            == Some((&found.load, found.percent_of_peak));
         let sample = &found.sample;
         let mut row = vec![
             if same { String::new() } else { found.load.clone() },
@@ -50,7 +67,9 @@ pub(super) fn latencies(all: &[Latency]) -> Table {
             sample.p999_us.map_or(String::new(), millis),
         ];
         let mut cost = usage(sample.usage);
-        if let (Some(usage), [_, generator, ..]) = (sample.usage.filter(|usage| is_busy(*usage)), &mut cost) {
+        if let (Some(usage), [_, generator, ..]) =
+            (sample.usage.filter(|usage| is_busy(*usage)), &mut cost)
+        {
             *generator = format!("{:.2} *", usage.generator_cores);
         }
         row.extend(cost);
@@ -65,7 +84,9 @@ pub(super) fn findings(all: &[Finding]) -> Table {
         let target = &finding.target;
         table.add_row([
             target.what.to_owned(),
-            finding.figure.map_or("-".to_owned(), |figure| format!("{figure:.3} {}", target.unit).trim_end().to_owned()),
+            finding.figure.map_or("-".to_owned(), |figure| {
+                format!("{figure:.3} {}", target.unit).trim_end().to_owned()
+            }),
             target.show(target.floor),
             target.reach_for.map_or("-".to_owned(), |bound| target.show(bound)),
             finding.verdict.as_str().to_owned(),
@@ -81,7 +102,8 @@ const USAGE: [&str; 4] = ["Cores", "Generator's", "RSS MB", "Anon. MB"];
 /// A load generator with this CPU usage is saturated, since it has one thread: latencies may be its own.
 const GENERATOR_CORES_BUSY: f64 = 0.95;
 /// The footnote for a saturated load generator.
-pub(super) const BUSY: &str = "* the load generator (one thread) was saturated: the latencies may be its own";
+pub(super) const BUSY: &str =
+    "* the load generator (one thread) was saturated: the latencies may be its own";
 
 /// Whether the table needs the footnote.
 pub(super) fn is_any_busy(all: &[Latency]) -> bool {
@@ -95,7 +117,12 @@ fn is_busy(usage: Usage) -> bool {
 fn usage(usage: Option<Usage>) -> [String; 4] {
     let Some(usage) = usage else { return [const { String::new() }; 4] };
     let mb = |bytes: u64| format!("{:.0}", bytes as f64 / 1e6);
-    [format!("{:.2}", usage.server_cores), format!("{:.2}", usage.generator_cores), mb(usage.resident), mb(usage.anonymous)]
+    [
+        format!("{:.2}", usage.server_cores),
+        format!("{:.2}", usage.generator_cores),
+        mb(usage.resident),
+        mb(usage.anonymous),
+    ]
 }
 
 /// Milliseconds with three significant digits.
@@ -129,7 +156,11 @@ fn table<T: AsRef<str>>(header: &[T]) -> Table {
 /// Aligns the columns in `words` to the left and all others to the right.
 fn aligned(mut table: Table, words: &[usize]) -> Table {
     for (at, column) in table.column_iter_mut().enumerate() {
-        column.set_cell_alignment(if words.contains(&at) { CellAlignment::Left } else { CellAlignment::Right });
+        column.set_cell_alignment(if words.contains(&at) {
+            CellAlignment::Left
+        } else {
+            CellAlignment::Right
+        });
     }
     table
 }
@@ -140,7 +171,10 @@ mod tests {
 
     #[test]
     fn figures_are_short() {
-        assert_eq!([0.0, 12.0, 999.6, 1_000.0, 1_234_567.8].map(thousands), ["0", "12", "1,000", "1,000", "1,234,568"]);
+        assert_eq!(
+            [0.0, 12.0, 999.6, 1_000.0, 1_234_567.8].map(thousands),
+            ["0", "12", "1,000", "1,000", "1,234,568"]
+        );
         assert_eq!([85.0, 1_234.0, 12_345.0].map(millis), ["0.085", "1.23", "12.3"]);
     }
 }

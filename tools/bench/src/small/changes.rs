@@ -63,10 +63,13 @@ async fn one_listener(bench: &Bench<'_>, server: &Kvstore, report: &mut Report) 
         writers.spawn(write(server.connect().await?, writer, begun, time));
     }
     while begun.elapsed() < time {
-        let page: Changes = listener.get_json(&format!("{BASE}/changes/?wait=5&cursor={cursor}")).await?;
+        let page: Changes =
+            listener.get_json(&format!("{BASE}/changes/?wait=5&cursor={cursor}")).await?;
         let now = micros(begun);
         for change in page.changes {
-            latencies.record(now.saturating_sub(change.value.parse().context("a value is not a time")?))?;
+            latencies.record(
+                now.saturating_sub(change.value.parse().context("a value is not a time")?),
+            )?;
         }
         cursor = page.next_cursor;
     }
@@ -75,7 +78,11 @@ async fn one_listener(bench: &Bench<'_>, server: &Kvstore, report: &mut Report) 
     }
     let [p50, p99] = [0.5, 0.99].map(|share| latencies.value_at_quantile(share) as f64 / 1_000.0);
     let rate = latencies.len() as f64 / time.as_secs_f64();
-    report.judge(targets::LISTENER, p99, format!("p50 {p50:.2} ms; {rate:.0} changes a second, by long polling"));
+    report.judge(
+        targets::LISTENER,
+        p99,
+        format!("p50 {p50:.2} ms; {rate:.0} changes a second, by long polling"),
+    );
     Ok(())
 }
 
@@ -101,8 +108,12 @@ async fn many_listeners(bench: &Bench<'_>, server: &Kvstore, report: &mut Report
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files)?;
-    let load =
-        Load { server: server.server(), plan: plan(Operation::Put, Keys::Uniform(keys())), connections: CONNECTIONS, pace: Pace::Closed };
+    let load = Load {
+        server: server.server(),
+        plan: plan(Operation::Put, Keys::Uniform(keys())),
+        connections: CONNECTIONS,
+        pace: Pace::Closed,
+    };
     let (mut ratios, mut rates) = (Vec::new(), Vec::new());
     for round in 1..=bench.schedule.rounds {
         progress!("durable PUT without listeners and beside {LISTENERS}, round {round}");
@@ -113,7 +124,11 @@ async fn many_listeners(bench: &Bench<'_>, server: &Kvstore, report: &mut Report
         ratios.push(beside / alone);
         rates.push(beside);
     }
-    report.judge(targets::LISTENERS, median(&ratios), format!("{:.0} PUT a second beside them; each change is for one", median(&rates)));
+    report.judge(
+        targets::LISTENERS,
+        median(&ratios),
+        format!("{:.0} PUT a second beside them; each change is for one", median(&rates)),
+    );
     Ok(())
 }
 
@@ -125,7 +140,9 @@ async fn listen(port: u16) -> Result<JoinSet<()>> {
         // The numbers of a hundred keys differ in their last two digits.
         let prefix = last.get(..last.len() - 2).unwrap_or_default();
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-        let head = format!("GET {BASE}/changes/?prefix={prefix} HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: text/event-stream\r\n\r\n");
+        let head = format!(
+            "GET {BASE}/changes/?prefix={prefix} HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: text/event-stream\r\n\r\n"
+        );
         stream.write_all(head.as_bytes()).await?;
         let mut start = [0; 12];
         stream.read_exact(&mut start).await?;

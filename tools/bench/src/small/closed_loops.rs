@@ -38,7 +38,12 @@ pub(super) const MIX_HALF: (&str, u32) = ("50 % GET, 50 % durable PUT, zipfian k
 const MIX_READS: (&str, u32) = ("95 % GET, 5 % durable PUT, zipfian keys", 95);
 
 /// Measures a group at each number of connections, and compares the results with its targets.
-pub(super) async fn measure(group: &str, bench: &Bench<'_>, servers: &mut Servers, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(
+    group: &str,
+    bench: &Bench<'_>,
+    servers: &mut Servers,
+    report: &mut Report,
+) -> Result<()> {
     let mut schedule = bench.schedule;
     if group == "batch" && !bench.is_quick() {
         schedule.time = schedule.time.max(BATCH_TIME_MIN);
@@ -72,10 +77,18 @@ pub(super) fn mix(reads_percent: u32) -> Plan {
 fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
     Ok(match group {
         "hot-get" => {
-            vec![and_redis_benchmark(on_each(HOT_GET, plan(Operation::Get, Keys::One(HOT_KEY)), &servers.readers()), Test::HotGet, servers)]
+            vec![and_redis_benchmark(
+                on_each(HOT_GET, plan(Operation::Get, Keys::One(HOT_KEY)), &servers.readers()),
+                Test::HotGet,
+                servers,
+            )]
         }
         "random-get" => {
-            let get = on_each(RANDOM_GET, plan(Operation::Get, Keys::Uniform(keys())), &servers.readers());
+            let get = on_each(
+                RANDOM_GET,
+                plan(Operation::Get, Keys::Uniform(keys())),
+                &servers.readers(),
+            );
             vec![and_redis_benchmark(get, Test::RandomGet, servers)]
         }
         "put" => {
@@ -86,13 +99,22 @@ fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
         "pages" => {
             let mut pages = on_each(
                 PAGE,
-                plan(Operation::Page { entries: PAGE_ENTRIES }, Keys::Uniform(keys() - PAGE_ENTRIES as u64)),
+                plan(
+                    Operation::Page { entries: PAGE_ENTRIES },
+                    Keys::Uniform(keys() - PAGE_ENTRIES as u64),
+                ),
                 &paged(servers),
             );
-            pages.extend(on_each(PAGE, plan(Operation::Get, Keys::One(HOT_KEY)), &[("bare route", servers.bare.server())]));
+            pages.extend(on_each(
+                PAGE,
+                plan(Operation::Get, Keys::One(HOT_KEY)),
+                &[("bare route", servers.bare.server())],
+            ));
             vec![pages]
         }
-        "mixed" => [MIX_HALF, MIX_READS].map(|(load, reads_percent)| on_each(load, mix(reads_percent), &servers.writers())).into(),
+        "mixed" => [MIX_HALF, MIX_READS]
+            .map(|(load, reads_percent)| on_each(load, mix(reads_percent), &servers.writers()))
+            .into(),
         _ => bail!("there is no group {group}"),
     })
 }
@@ -103,7 +125,11 @@ fn paged(servers: &Servers) -> Vec<(&'static str, Server)> {
 }
 
 /// Adds Redis under redis-benchmark, the load generator that its users know.
-fn and_redis_benchmark(mut contenders: Vec<Contender>, test: Test, servers: &Servers) -> Vec<Contender> {
+fn and_redis_benchmark(
+    mut contenders: Vec<Contender>,
+    test: Test,
+    servers: &Servers,
+) -> Vec<Contender> {
     if let Some(at) = contenders.iter().position(|contender| contender.peer == "redis") {
         let load = contenders.get(at).map_or_else(String::new, |contender| contender.load.clone());
         contenders.insert(at + 1, redis_benchmark(&load, test, servers));
@@ -112,12 +138,17 @@ fn and_redis_benchmark(mut contenders: Vec<Contender>, test: Test, servers: &Ser
 }
 
 fn redis_benchmark(load: &str, test: Test, servers: &Servers) -> Contender {
-    Contender::new(REDIS_BENCHMARK, load, Runner::Redis(RedisBenchmark::new(servers.redis.server(), test)))
+    Contender::new(
+        REDIS_BENCHMARK,
+        load,
+        Runner::Redis(RedisBenchmark::new(servers.redis.server(), test)),
+    )
 }
 
 fn batches(servers: &Servers) -> Vec<Contender> {
     let of = |peer, load: &str, server, unit, items, answer| {
-        let runner = Runner::Own(server, plan(Operation::Batch { items, answer }, Keys::Uniform(keys())));
+        let runner =
+            Runner::Own(server, plan(Operation::Batch { items, answer }, Keys::Uniform(keys())));
         Contender { peer, load: load.to_owned(), unit, runner }
     };
     let (ours, redis_server) = (servers.kvstore.server(), servers.redis.server());
@@ -127,7 +158,14 @@ fn batches(servers: &Servers) -> Vec<Contender> {
         redis_benchmark(BATCH, Test::Set, servers),
     ];
     if let Some(etcd) = &servers.etcd {
-        all.push(of("etcd, txn of 128", BATCH, etcd.server(), ETCD_ITEMS, etcd::BATCH_ITEMS, BatchAnswer::Minimal));
+        all.push(of(
+            "etcd, txn of 128",
+            BATCH,
+            etcd.server(),
+            ETCD_ITEMS,
+            etcd::BATCH_ITEMS,
+            BatchAnswer::Minimal,
+        ));
     }
     all.push(of("kvstore", BATCH_ENTRIES, ours, ITEMS, BATCH_ITEMS, BatchAnswer::Entries));
     all
@@ -136,7 +174,10 @@ fn batches(servers: &Servers) -> Vec<Contender> {
 /// Judges against Redis under the same generator: redis-benchmark has one thread, and fills its own core first.
 fn judge(group: &str, report: &mut Report) -> Result<()> {
     let ratios: &[(Target, &str, &str, usize)] = match group {
-        "hot-get" => &[(targets::HOT_GET_BARE, HOT_GET, "bare route", 64), (targets::HOT_GET_REDIS, HOT_GET, "redis", 64)],
+        "hot-get" => &[
+            (targets::HOT_GET_BARE, HOT_GET, "bare route", 64),
+            (targets::HOT_GET_REDIS, HOT_GET, "redis", 64),
+        ],
         "put" => &[(targets::PUT_64, PUT, "redis", 64), (targets::PUT_1, PUT, "redis", 1)],
         // MSET answers OK alone.
         "batch" => &[(targets::BATCH, BATCH, REDIS_MSET, 64)],
@@ -149,7 +190,8 @@ fn judge(group: &str, report: &mut Report) -> Result<()> {
             continue;
         }
         let ratio = report.ratio(load, ["kvstore", peer], *connections);
-        let ratio = ratio.with_context(|| format!("{load} was not measured on both kvstore and {peer}"))?;
+        let ratio =
+            ratio.with_context(|| format!("{load} was not measured on both kvstore and {peer}"))?;
         let more_ratios = more_ratios(load, peer, *connections, report);
         report.judge(*target, ratio.median(), format!("{ratio}{more_ratios}"));
     }
@@ -158,10 +200,13 @@ fn judge(group: &str, report: &mut Report) -> Result<()> {
 
 /// Additional ratios for the report.
 fn more_ratios(load: &str, peer: &str, connections: usize, report: &Report) -> String {
-    let against = |other| report.ratio(load, ["kvstore", other], connections).map(|ratio| ratio.median());
+    let against =
+        |other| report.ratio(load, ["kvstore", other], connections).map(|ratio| ratio.median());
     match (load, peer) {
-        (BATCH, _) => against(REDIS_BENCHMARK).map_or(String::new(), |set| format!("; {set:.1} x against SETs one by one")),
-        (_, "redis") => against(REDIS_BENCHMARK).map_or(String::new(), |redis| format!("; {redis:.2} x against redis-benchmark")),
+        (BATCH, _) => against(REDIS_BENCHMARK)
+            .map_or(String::new(), |set| format!("; {set:.1} x against SETs one by one")),
+        (_, "redis") => against(REDIS_BENCHMARK)
+            .map_or(String::new(), |redis| format!("; {redis:.2} x against redis-benchmark")),
         _ => String::new(),
     }
 }

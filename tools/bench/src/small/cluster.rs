@@ -45,9 +45,13 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
     let followers = [("kvstore", ours.follower()), ("etcd", theirs.follower())];
     let put = on_each(PUT, plan(Operation::Put, Keys::Uniform(keys())), &leaders);
     let get = on_each(GET, plan(Operation::Get, Keys::Uniform(keys())), &followers);
-    for (target, load, mut contenders) in [(targets::CLUSTER_PUT, PUT, put), (targets::CLUSTER_GET, GET, get)] {
+    for (target, load, mut contenders) in
+        [(targets::CLUSTER_PUT, PUT, put), (targets::CLUSTER_GET, GET, get)]
+    {
         alternate(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
-        let ratio = report.ratio(load, ["kvstore", "etcd"], CONNECTIONS).with_context(|| format!("{load} was not measured on both"))?;
+        let ratio = report
+            .ratio(load, ["kvstore", "etcd"], CONNECTIONS)
+            .with_context(|| format!("{load} was not measured on both"))?;
         report.judge(target, ratio.median(), ratio.to_string());
     }
     for cluster in [ours, theirs] {
@@ -61,7 +65,8 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
 impl Cluster {
     async fn of_kvstore(bench: &Bench<'_>) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("cluster-").tempdir_in(bench.work)?;
-        let launches = (1..=NODES).map(|node| Launch::new(bench.binary, dir.path(), &format!("node-{node}")));
+        let launches =
+            (1..=NODES).map(|node| Launch::new(bench.binary, dir.path(), &format!("node-{node}")));
         let mut launches = launches.collect::<Result<Vec<_>>>()?;
         let all: Vec<_> = launches.iter().map(Launch::url).collect();
         let mut nodes = Vec::new();
@@ -70,7 +75,12 @@ impl Cluster {
             nodes.push((launch.start()?, launch.port()));
         }
         let leader = until_led(&mut nodes, async |port| {
-            Ok(Http::connect(port).await?.get(&format!("{BASE}/health/leader/")).await?.status.is_success())
+            Ok(Http::connect(port)
+                .await?
+                .get(&format!("{BASE}/health/leader/"))
+                .await?
+                .status
+                .is_success())
         });
         Ok(Self { leader: leader.await?, nodes, dialect: Dialect::Kvstore, _dir: dir })
     }
@@ -79,14 +89,18 @@ impl Cluster {
         let dir = tempfile::Builder::new().prefix("etcds-").tempdir_in(work)?;
         let mut nodes = etcd::spawn(dir.path(), NODES)?;
         let leader = until_led(&mut nodes, async |port| {
-            let status: EtcdStatus = Http::connect(port).await?.post_json("/v3/maintenance/status", "{}".to_owned()).await?;
+            let status: EtcdStatus = Http::connect(port)
+                .await?
+                .post_json("/v3/maintenance/status", "{}".to_owned())
+                .await?;
             Ok(status.leader == status.header.member_id)
         });
         Ok(Self { leader: leader.await?, nodes, dialect: Dialect::Etcd, _dir: dir })
     }
 
     fn at(&self, node: usize) -> Server {
-        let (pid, port) = self.nodes.get(node % NODES).map_or((0, 0), |(process, port)| (process.pid(), *port));
+        let (pid, port) =
+            self.nodes.get(node % NODES).map_or((0, 0), |(process, port)| (process.pid(), *port));
         Server { port, pid, dialect: self.dialect }
     }
 
@@ -102,7 +116,12 @@ impl Cluster {
     async fn load(&self) -> Result<()> {
         let operation = Operation::Batch { items: etcd::BATCH_ITEMS, answer: BatchAnswer::Minimal };
         let plan = Plan { operation, keys: Keys::Scattered(keys()), value_bytes: VALUE_BYTES };
-        let load = Load { server: self.leader(), plan, connections: LOADING_CONNECTIONS, pace: Pace::Closed };
+        let load = Load {
+            server: self.leader(),
+            plan,
+            connections: LOADING_CONNECTIONS,
+            pace: Pace::Closed,
+        };
         let stop = Stop::after_requests(READY_MAX, keys().div_ceil(etcd::BATCH_ITEMS as u64));
         load.run(stop).await.context("loading a cluster").map(drop)
     }
@@ -120,7 +139,10 @@ struct EtcdHeader {
 }
 
 /// Waits until one of the nodes leads, and says which.
-async fn until_led(nodes: &mut [(Process, u16)], leads: impl AsyncFn(u16) -> Result<bool>) -> Result<usize> {
+async fn until_led(
+    nodes: &mut [(Process, u16)],
+    leads: impl AsyncFn(u16) -> Result<bool>,
+) -> Result<usize> {
     let deadline = tokio::time::Instant::now() + READY_MAX;
     loop {
         for (number, (_, port)) in nodes.iter().enumerate() {

@@ -63,9 +63,17 @@ struct Round {
 
 pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()> {
     let mut server = loaded(bench.setup()).await?;
-    progress!("loading {STREAM_KEYS} values of {STREAM_VALUE_BYTES} bytes, so that there is something to compact");
-    let preload =
-        Loader { port: server.port, entries: STREAM_KEYS, value_bytes: STREAM_VALUE_BYTES, batch: 500, connections: 2, limit: TIME_MAX };
+    progress!(
+        "loading {STREAM_KEYS} values of {STREAM_VALUE_BYTES} bytes, so that there is something to compact"
+    );
+    let preload = Loader {
+        port: server.port,
+        entries: STREAM_KEYS,
+        value_bytes: STREAM_VALUE_BYTES,
+        batch: 500,
+        connections: 2,
+        limit: TIME_MAX,
+    };
     preload.run().await?;
     settled(&server, &[FLUSHING]).await?;
 
@@ -92,7 +100,8 @@ async fn round(bench: &Bench<'_>, server: &mut Kvstore, index: usize) -> Result<
     progress!("the peak of PUT, round {index}");
     settled(server, &[FLUSHING, COMPACTING]).await?;
     // Measured before each round, since the peak changes when other tenants use the machine.
-    let rate = small_puts(server, Pace::Closed).run_for(PEAK_TIME).await?.sample()?.per_second / 2.0;
+    let rate =
+        small_puts(server, Pace::Closed).run_for(PEAK_TIME).await?.sample()?.per_second / 2.0;
     settled(server, &[FLUSHING, COMPACTING]).await?;
     let before = calm(bench).await?;
     progress!("PUT at {rate:.0} a second while 1 GiB is compacted, round {index}");
@@ -122,7 +131,8 @@ async fn round(bench: &Bench<'_>, server: &mut Kvstore, index: usize) -> Result<
 /// Waits until the idle disk does not stall. Other tenants may share it, and only the effect of compaction is to be measured. If it
 /// never calms down, the round runs anyway, and the report shows the results of the disk probes.
 async fn calm(bench: &Bench<'_>) -> Result<Vec<Stalls>> {
-    let (time, tries) = if bench.is_quick() { (bench.schedule.time, 1) } else { (DISK_TIME, DISK_TRIES) };
+    let (time, tries) =
+        if bench.is_quick() { (bench.schedule.time, 1) } else { (DISK_TIME, DISK_TRIES) };
     let mut met = Vec::new();
     for _ in 0..tries {
         progress!("probing the idle disk");
@@ -162,8 +172,14 @@ impl fmt::Display for Round {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { rate, p99_ms, p50_ms, sent_p99_ms, compacted, seconds, before, beside } = self;
         let (ratio, compacted) = (self.ratio(), compacted / GIB);
-        write!(f, "{ratio:.1}: {rate:.0} a second, p99 {p99_ms:.2} ms from the intended times ({sent_p99_ms:.2} from the actual ones), ")?;
-        write!(f, "p50 {p50_ms:.2}, {compacted:.2} GiB compacted in {seconds:.0} s; disk probe before: ")?;
+        write!(
+            f,
+            "{ratio:.1}: {rate:.0} a second, p99 {p99_ms:.2} ms from the intended times ({sent_p99_ms:.2} from the actual ones), "
+        )?;
+        write!(
+            f,
+            "p50 {p50_ms:.2}, {compacted:.2} GiB compacted in {seconds:.0} s; disk probe before: "
+        )?;
         for stalls in before {
             write!(f, "{stalls}; ")?;
         }
@@ -180,12 +196,19 @@ async fn settled(server: &Kvstore, running: &[&str]) -> Result<()> {
         tokio::time::sleep(COUNT_LAG_MAX).await;
         let mut busy = 0.0;
         for name in running {
-            busy += server.metric(name).await?.with_context(|| format!("the server has no metric {name}"))?;
+            busy += server
+                .metric(name)
+                .await?
+                .with_context(|| format!("the server has no metric {name}"))?;
         }
         if busy == 0.0 {
             return Ok(());
         }
-        ensure!(started.elapsed() < TIME_MAX, "{} did not end within {TIME_MAX:?}", running.join(" and "));
+        ensure!(
+            started.elapsed() < TIME_MAX,
+            "{} did not end within {TIME_MAX:?}",
+            running.join(" and ")
+        );
     }
 }
 
@@ -221,6 +244,7 @@ fn small_puts(server: &Kvstore, pace: Pace) -> Load {
 
 fn large_batches(server: &Kvstore) -> Load {
     let operation = Operation::Batch { items: STREAM_ITEMS, answer: BatchAnswer::Entries };
-    let plan = Plan { operation, keys: Keys::Scattered(STREAM_KEYS), value_bytes: STREAM_VALUE_BYTES };
+    let plan =
+        Plan { operation, keys: Keys::Scattered(STREAM_KEYS), value_bytes: STREAM_VALUE_BYTES };
     Load { server: server.server(), plan, connections: 2, pace: Pace::Open(STREAM_PER_SECOND) }
 }

@@ -16,7 +16,8 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
     let server = Kvstore::start(bench.setup()).await?;
     let memory = stable_memory(server.process.pid()).await?;
     let mb = |bytes: u64| bytes as f64 / 1e6;
-    let detail = format!("resident, mapped files included; {:.1} MB of it anonymous", mb(memory.anonymous));
+    let detail =
+        format!("resident, mapped files included; {:.1} MB of it anonymous", mb(memory.anonymous));
     report.judge(targets::IDLE, mb(memory.resident), detail);
     server.stop().await
 }

@@ -21,10 +21,18 @@ const QUICK_PERCENT_OF_PEAK: &[u32] = &[50];
 /// Runs are longer than those for throughput by this factor, since high percentiles need many requests.
 const TIME_FACTOR: u32 = 2;
 
-pub(super) async fn measure(bench: &Bench<'_>, servers: &mut Servers, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(
+    bench: &Bench<'_>,
+    servers: &mut Servers,
+    report: &mut Report,
+) -> Result<()> {
     let loads = [
         ("GET, random keys", plan(Operation::Get, Keys::Uniform(keys())), servers.readers()),
-        ("durable PUT, random keys", plan(Operation::Put, Keys::Uniform(keys())), servers.writers()),
+        (
+            "durable PUT, random keys",
+            plan(Operation::Put, Keys::Uniform(keys())),
+            servers.writers(),
+        ),
         (MIX_HALF.0, mix(MIX_HALF.1), servers.writers()),
     ];
     for (name, plan, taking_part) in loads {
@@ -32,7 +40,10 @@ pub(super) async fn measure(bench: &Bench<'_>, servers: &mut Servers, report: &m
         for (peer, server) in taking_part {
             progress!("{name} on {peer}: the peak");
             let load = Load { server, plan, connections: CONNECTIONS, pace: Pace::Closed };
-            let found = load.run_for(bench.schedule.time).await.with_context(|| format!("{name} on {peer}"))?;
+            let found = load
+                .run_for(bench.schedule.time)
+                .await
+                .with_context(|| format!("{name} on {peer}"))?;
             peaks.push((peer, server, found.sample()?.per_second));
         }
         let shares = if bench.is_quick() { QUICK_PERCENT_OF_PEAK } else { PERCENT_OF_PEAK };
@@ -41,10 +52,19 @@ pub(super) async fn measure(bench: &Bench<'_>, servers: &mut Servers, report: &m
                 let per_second = peak * f64::from(*percent) / 100.0;
                 progress!("{name} on {peer} at {per_second:.0} a second");
                 let found = run(bench, *server, plan, per_second).await;
-                let found = found.with_context(|| format!("{name} on {peer} at {per_second:.0} a second"))?;
-                let row =
-                    |load: String, sample| Latency { load, peer, connections: CONNECTIONS, percent_of_peak: *percent, per_second, sample };
-                report.latencies.extend(rows(name, &found)?.into_iter().map(|(load, sample)| row(load, sample)));
+                let found = found
+                    .with_context(|| format!("{name} on {peer} at {per_second:.0} a second"))?;
+                let row = |load: String, sample| Latency {
+                    load,
+                    peer,
+                    connections: CONNECTIONS,
+                    percent_of_peak: *percent,
+                    per_second,
+                    sample,
+                };
+                report.latencies.extend(
+                    rows(name, &found)?.into_iter().map(|(load, sample)| row(load, sample)),
+                );
             }
         }
     }
@@ -53,7 +73,8 @@ pub(super) async fn measure(bench: &Bench<'_>, servers: &mut Servers, report: &m
 
 async fn run(bench: &Bench<'_>, server: Server, plan: Plan, per_second: f64) -> Result<Latencies> {
     let load = Load { server, plan, connections: CONNECTIONS, pace: Pace::Open(per_second) };
-    let time = if bench.is_quick() { bench.schedule.time } else { bench.schedule.time * TIME_FACTOR };
+    let time =
+        if bench.is_quick() { bench.schedule.time } else { bench.schedule.time * TIME_FACTOR };
     load.run_for(time).await
 }
 
@@ -63,5 +84,8 @@ fn rows(name: &str, found: &Latencies) -> Result<Vec<(String, Sample)>> {
         return Ok(vec![(name.to_owned(), found.sample()?)]);
     }
     let part = |of| Sample::of(of, found.seconds, found.usage);
-    Ok(vec![(format!("GET of {name}"), part(&found.reads)), (format!("PUT of {name}"), part(&found.writes))])
+    Ok(vec![
+        (format!("GET of {name}"), part(&found.reads)),
+        (format!("PUT of {name}"), part(&found.writes)),
+    ])
 }

@@ -57,7 +57,12 @@ pub(crate) async fn run(settings: &Settings) -> Result<Report> {
     if purpose == Purpose::Try {
         workload::use_few_keys();
     }
-    let bench = Bench { binary: &binary, work: work.path(), schedule: settings.schedule(DEFAULTS), purpose };
+    let bench = Bench {
+        binary: &binary,
+        work: work.path(),
+        schedule: settings.schedule(DEFAULTS),
+        purpose,
+    };
     let described = [settings.described(DEFAULTS), servers::versions(&binary).await].concat();
     let mut report = Report::new("bench", Machine::here(), purpose, described);
     let mut servers = None;
@@ -79,7 +84,12 @@ pub(crate) async fn run(settings: &Settings) -> Result<Report> {
     Ok(report)
 }
 
-async fn run_group(name: &str, bench: &Bench<'_>, kept: &mut Option<Servers>, report: &mut Report) -> Result<()> {
+async fn run_group(
+    name: &str,
+    bench: &Bench<'_>,
+    kept: &mut Option<Servers>,
+    report: &mut Report,
+) -> Result<()> {
     match name {
         "idle" => idle::measure(bench, report).await,
         "compaction" => compaction::measure(bench, report).await,

@@ -45,9 +45,14 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
 async fn fill_log(server: &Kvstore, batches: &mut u64) -> Result<u64> {
     let (mut http, started, mut sent) = (server.connect().await?, Instant::now(), 0);
     loop {
-        ensure!(started.elapsed() < FILL_MAX, "the log does not have {WAL_BYTES} bytes after {FILL_MAX:?} of writing");
+        ensure!(
+            started.elapsed() < FILL_MAX,
+            "the log does not have {WAL_BYTES} bytes after {FILL_MAX:?} of writing"
+        );
         if sent >= WAL_BYTES {
-            let written = server.metric(WRITTEN).await?.with_context(|| format!("there is no {WRITTEN}"))? as u64;
+            let written =
+                server.metric(WRITTEN).await?.with_context(|| format!("there is no {WRITTEN}"))?
+                    as u64;
             if written >= WAL_BYTES {
                 return Ok(written);
             }
@@ -57,7 +62,8 @@ async fn fill_log(server: &Kvstore, batches: &mut u64) -> Result<u64> {
         let items = BATCH_ITEMS as u64;
         let body = batch_body(*batches * items..(*batches + 1) * items, VALUE_BYTES);
         sent += body.len() as u64;
-        let request = http.request(Method::POST, &format!("{BASE}/kv/batch/"), Bytes::from(body))?;
+        let request =
+            http.request(Method::POST, &format!("{BASE}/kv/batch/"), Bytes::from(body))?;
         let answer = http.send(request).await?;
         ensure!(answer.status.is_success(), "a batch answered {answer:?}");
         *batches += 1;

@@ -28,7 +28,14 @@ pub(super) struct Servers {
 /// Starts a kvstore server with this configuration, and loads the keys.
 pub(super) async fn loaded(setup: Setup<'_>) -> Result<Kvstore> {
     let server = Kvstore::start(setup).await?;
-    let loader = Loader { port: server.port, entries: keys(), value_bytes: VALUE_BYTES, batch: 1_000, connections: 2, limit: LOADING_MAX };
+    let loader = Loader {
+        port: server.port,
+        entries: keys(),
+        value_bytes: VALUE_BYTES,
+        batch: 1_000,
+        connections: 2,
+        limit: LOADING_MAX,
+    };
     loader.run().await?;
     Ok(server)
 }
@@ -36,7 +43,9 @@ pub(super) async fn loaded(setup: Setup<'_>) -> Result<Kvstore> {
 /// The names and versions of the servers.
 pub(super) async fn versions(kvstore: &Path) -> Vec<(&'static str, String)> {
     let mut all = Vec::new();
-    for (name, program) in [("kvstore", kvstore), ("redis", Path::new("redis-server")), ("etcd", Path::new("etcd"))] {
+    for (name, program) in
+        [("kvstore", kvstore), ("redis", Path::new("redis-server")), ("etcd", Path::new("etcd"))]
+    {
         all.push((name, version_of(program).await.unwrap_or_else(|| "not found".to_owned())));
     }
     all
@@ -69,7 +78,10 @@ impl Servers {
     /// The servers with durable writes.
     pub(super) fn writers(&self) -> Vec<(&'static str, Server)> {
         let etcd = self.etcd.as_ref().map(|etcd| ("etcd", etcd.server()));
-        [("kvstore", self.kvstore.server()), ("redis", self.redis.server())].into_iter().chain(etcd).collect()
+        [("kvstore", self.kvstore.server()), ("redis", self.redis.server())]
+            .into_iter()
+            .chain(etcd)
+            .collect()
     }
 
     /// Checks that the servers are running and that the measured data is intact.

@@ -22,8 +22,14 @@ use crate::{
     workload::{HOT_KEY, VALUE_BYTES, key, keys, scattered, value},
 };
 
-pub(super) const TARGETS: &[Target] =
-    &[targets::IMPORT, targets::EXPORT, targets::EXPORT_CLIENT, targets::EXPORT_SERVER, targets::BACKUP, targets::START];
+pub(super) const TARGETS: &[Target] = &[
+    targets::IMPORT,
+    targets::EXPORT,
+    targets::EXPORT_CLIENT,
+    targets::EXPORT_SERVER,
+    targets::BACKUP,
+    targets::START,
+];
 
 const ENTRIES: u64 = 1_000_000;
 const QUICK_ENTRIES: u64 = 20_000;
@@ -41,7 +47,11 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
     // Export and backup are measured on a restarted server, without the state that the import left in memory.
     server.process.stop_or_kill().await?;
     let started = server.start_again(HOT_KEY).await?;
-    report.judge(targets::START, started.as_secs_f64(), format!("from exec to the first read, over {entries} entries"));
+    report.judge(
+        targets::START,
+        started.as_secs_f64(),
+        format!("from exec to the first read, over {entries} entries"),
+    );
     export(bench, &server, entries, report).await?;
     backups(bench, &server, entries, report).await?;
     server.process.check_running()?;
@@ -60,7 +70,14 @@ async fn import(bench: &Bench<'_>, entries: u64, report: &mut Report) -> Result<
             Kvstore::stop(before).await?;
         }
         let server = Kvstore::start(bench.setup()).await?;
-        let loader = Loader { port: server.port, entries, value_bytes: VALUE_BYTES, batch: BATCH, connections: UNDER_WAY, limit: TOOL_MAX };
+        let loader = Loader {
+            port: server.port,
+            entries,
+            value_bytes: VALUE_BYTES,
+            batch: BATCH,
+            connections: UNDER_WAY,
+            limit: TOOL_MAX,
+        };
         bare.push(entries as f64 / loader.run().await?.as_secs_f64());
         server.stop().await?;
 
@@ -75,7 +92,11 @@ async fn import(bench: &Bench<'_>, entries: u64, report: &mut Report) -> Result<
     }
     std::fs::remove_file(&file)?;
     let (ours, bare) = (median(&ours), median(&bare));
-    report.judge(targets::IMPORT, ours / bare, format!("{ours:.0} against {bare:.0} entries a second, of {entries}"));
+    report.judge(
+        targets::IMPORT,
+        ours / bare,
+        format!("{ours:.0} against {bare:.0} entries a second, of {entries}"),
+    );
     last.context("no round was run")
 }
 
@@ -88,10 +109,21 @@ fn write_lines(file: &Path, entries: u64) -> Result<()> {
     Ok(lines.into_inner()?.sync_all()?)
 }
 
-async fn export(bench: &Bench<'_>, server: &Kvstore, entries: u64, report: &mut Report) -> Result<()> {
-    let bare_route = BareRoute::start(bench.work, &server.check_entry(HOT_KEY, VALUE_BYTES).await?).await?;
+async fn export(
+    bench: &Bench<'_>,
+    server: &Kvstore,
+    entries: u64,
+    report: &mut Report,
+) -> Result<()> {
+    let bare_route =
+        BareRoute::start(bench.work, &server.check_entry(HOT_KEY, VALUE_BYTES).await?).await?;
     let gets = plan(Operation::Get, Keys::One(HOT_KEY));
-    let gets = Load { server: bare_route.server(), plan: gets, connections: CONNECTIONS, pace: Pace::Closed };
+    let gets = Load {
+        server: bare_route.server(),
+        plan: gets,
+        connections: CONNECTIONS,
+        pace: Pace::Closed,
+    };
     let (mut ours, mut bare, mut client_peak) = (Vec::new(), Vec::new(), 0);
     for round in 1..=bench.schedule.rounds {
         progress!("export, round {round}");
@@ -108,17 +140,31 @@ async fn export(bench: &Bench<'_>, server: &Kvstore, entries: u64, report: &mut 
     }
     bare_route.stop().await?;
     let (ours, bare) = (median(&ours), median(&bare));
-    report.judge(targets::EXPORT, ours / bare, format!("{ours:.0} entries against {bare:.0} requests a second"));
-    report.judge(targets::EXPORT_CLIENT, client_peak as f64 / MB, "peak RSS of `kvstore export`, mapped files included");
+    report.judge(
+        targets::EXPORT,
+        ours / bare,
+        format!("{ours:.0} entries against {bare:.0} requests a second"),
+    );
+    report.judge(
+        targets::EXPORT_CLIENT,
+        client_peak as f64 / MB,
+        "peak RSS of `kvstore export`, mapped files included",
+    );
     let detail = "peak RSS since its start, mapped files included";
     report.judge(targets::EXPORT_SERVER, peak_resident(server.process.pid())? as f64 / MB, detail);
     Ok(())
 }
 
 /// Measures PUT alone, and during continuous backups.
-async fn backups(bench: &Bench<'_>, server: &Kvstore, entries: u64, report: &mut Report) -> Result<()> {
+async fn backups(
+    bench: &Bench<'_>,
+    server: &Kvstore,
+    entries: u64,
+    report: &mut Report,
+) -> Result<()> {
     let puts = plan(Operation::Put, Keys::Uniform(entries.min(keys())));
-    let puts = Load { server: server.server(), plan: puts, connections: CONNECTIONS, pace: Pace::Closed };
+    let puts =
+        Load { server: server.server(), plan: puts, connections: CONNECTIONS, pace: Pace::Closed };
     let (mut alone, mut beside, mut made) = (Vec::new(), Vec::new(), 0);
     for round in 1..=bench.schedule.rounds {
         progress!("PUT alone and during backups, round {round}");

@@ -96,28 +96,43 @@ impl EngineBed {
     }
 
     /// Applies a group of batches, each with its idempotency key if it has one.
-    pub(super) fn group(&self, batches: Vec<(Vec<Item>, Option<&str>)>) -> Result<Vec<Outcome>, Stop> {
-        let group = batches.into_iter().map(|(items, key)| proposal(items, key)).collect::<Result<Vec<_>, _>>()?;
+    pub(super) fn group(
+        &self,
+        batches: Vec<(Vec<Item>, Option<&str>)>,
+    ) -> Result<Vec<Outcome>, Stop> {
+        let group = batches
+            .into_iter()
+            .map(|(items, key)| proposal(items, key))
+            .collect::<Result<Vec<_>, _>>()?;
         let outcomes = self.engine.apply(&group, START)?;
         Ok(outcomes.into_iter().collect::<Result<_, _>>()?)
     }
 
     /// Applies one batch that must be applied.
     pub(super) fn apply(&self, items: Vec<Item>) -> Result<Applied, Stop> {
-        let outcome = self.group(vec![(items, None)])?.pop().ok_or_else(|| Stop::Failed("no outcome".into()))?;
+        let outcome = self
+            .group(vec![(items, None)])?
+            .pop()
+            .ok_or_else(|| Stop::Failed("no outcome".into()))?;
         test_store::applied(outcome)
     }
 
     pub(super) fn put(&self, key: &str, value: impl Into<Vec<u8>>) -> Result<Header, Stop> {
         let applied = self.apply(vec![test_store::put(key, value)])?;
-        applied.items.first().and_then(|item| item.header).ok_or_else(|| Stop::Failed(format!("a put of {key:?} gave no header")))
+        applied
+            .items
+            .first()
+            .and_then(|item| item.header)
+            .ok_or_else(|| Stop::Failed(format!("a put of {key:?} gave no header")))
     }
 
     /// A key as it is at a time; from memory first, as a store reads.
     pub(super) fn get_at(&self, key: &str, now: Timestamp) -> Result<Option<Entry>, Stop> {
         let key = Key::new(key)?;
         match self.engine.get(&key, Projection::Full, now, ReadTier::Memory) {
-            Err(kvstore_storage::EngineError::WouldBlock) => Ok(self.engine.get(&key, Projection::Full, now, ReadTier::Disk)?),
+            Err(kvstore_storage::EngineError::WouldBlock) => {
+                Ok(self.engine.get(&key, Projection::Full, now, ReadTier::Disk)?)
+            }
             near => Ok(near?),
         }
     }
@@ -136,7 +151,15 @@ impl EngineBed {
 
     /// All entries, at the time of the last write.
     pub(super) fn contents(&self) -> Result<Vec<Entry>, Stop> {
-        Ok(self.engine.read_range(&kvstore_types::RangeQuery::of(kvstore_types::KeyRange::all()), START, ReadTier::Disk)?.value.entries)
+        Ok(self
+            .engine
+            .read_range(
+                &kvstore_types::RangeQuery::of(kvstore_types::KeyRange::all()),
+                START,
+                ReadTier::Disk,
+            )?
+            .value
+            .entries)
     }
 }
 

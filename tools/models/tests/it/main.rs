@@ -24,9 +24,18 @@ where
     let name = format!("{model:?}");
     // Depth first: many long paths end in a flaw, and one is found long before all shorter ones are searched. With `spawn_bfs` the
     // counterexample is short.
-    let checked = model.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures).spawn_dfs().join();
-    let (all, unique, depth) = (checked.state_count(), checked.unique_state_count(), checked.max_depth());
-    let report = format!("{name}: {all} states, {unique} of them different, depth {depth}, in {:.1?}\n", begun.elapsed());
+    let checked = model
+        .checker()
+        .threads(threads)
+        .finish_when(HasDiscoveries::AnyFailures)
+        .spawn_dfs()
+        .join();
+    let (all, unique, depth) =
+        (checked.state_count(), checked.unique_state_count(), checked.max_depth());
+    let report = format!(
+        "{name}: {all} states, {unique} of them different, depth {depth}, in {:.1?}\n",
+        begun.elapsed()
+    );
     (checked, report)
 }
 

@@ -18,7 +18,9 @@ impl Answer {
     /// An error in the form of S3.
     #[must_use]
     pub fn error(status: u16, code: &str, message: &str) -> Self {
-        let body = format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>{code}</Code><Message>{message}</Message></Error>");
+        let body = format!(
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>{code}</Code><Message>{message}</Message></Error>"
+        );
         Self::new(status, body)
     }
 
@@ -31,7 +33,11 @@ impl Answer {
     /// What MinIO says when its disks are full.
     #[must_use]
     pub fn full() -> Self {
-        Self::error(507, "XMinioStorageFull", "Storage backend has reached its minimum free drive threshold.")
+        Self::error(
+            507,
+            "XMinioStorageFull",
+            "Storage backend has reached its minimum free drive threshold.",
+        )
     }
 
     /// The same with one more header.
@@ -43,7 +49,10 @@ impl Answer {
 
     pub(super) fn bytes(&self, method: &str) -> Vec<u8> {
         let Self { status, headers, body } = self;
-        let head = format!("HTTP/1.1 {status} \r\n{headers}content-length: {}\r\nconnection: close\r\n\r\n", body.len());
+        let head = format!(
+            "HTTP/1.1 {status} \r\n{headers}content-length: {}\r\nconnection: close\r\n\r\n",
+            body.len()
+        );
         (if method == "HEAD" { head } else { head + body }).into_bytes()
     }
 }

@@ -54,12 +54,25 @@ impl Moto {
         let python = installed()?;
         let folder = tempfile::Builder::new().prefix("kvstore-moto-").tempdir()?.keep();
         let (log, port) = (folder.join("log"), free_port()?);
-        let settings = [format!("MOTO_S3_DEFAULT_MAX_KEYS={page}"), format!("TMPDIR={}", folder.display())];
-        let program =
-            [python.display().to_string(), "-m".into(), "moto.server".into(), "--host=127.0.0.1".into(), format!("--port={port}")];
-        let command = [&["env".into(), "-i".into(), "AWS_EC2_METADATA_DISABLED=true".into()][..], &settings, &program].concat();
+        let settings =
+            [format!("MOTO_S3_DEFAULT_MAX_KEYS={page}"), format!("TMPDIR={}", folder.display())];
+        let program = [
+            python.display().to_string(),
+            "-m".into(),
+            "moto.server".into(),
+            "--host=127.0.0.1".into(),
+            format!("--port={port}"),
+        ];
+        let command = [
+            &["env".into(), "-i".into(), "AWS_EC2_METADATA_DISABLED=true".into()][..],
+            &settings,
+            &program,
+        ]
+        .concat();
         let moto = Self { server: Guarded::start(&command, "KILL", &folder, &log)?, port };
-        wait_until("an answer of moto", ANSWER_MAX, || Ok(moto.server.has_ended() || moto.ask("s3", "GET /", b"").is_ok()))?;
+        wait_until("an answer of moto", ANSWER_MAX, || {
+            Ok(moto.server.has_ended() || moto.ask("s3", "GET /", b"").is_ok())
+        })?;
         if moto.server.has_ended() {
             bail!("moto does not start: {}", fs::read_to_string(log).unwrap_or_default().trim());
         }
@@ -90,7 +103,8 @@ impl Moto {
 
     /// The names of all objects in a bucket.
     pub fn names(&self, bucket: &str) -> Result<Vec<String>> {
-        let listing = self.ask("s3", &format!("GET /{bucket}?list-type=2&max-keys=1000000"), b"")?;
+        let listing =
+            self.ask("s3", &format!("GET /{bucket}?list-type=2&max-keys=1000000"), b"")?;
         Ok(elements(&listing, "Key"))
     }
 
@@ -112,14 +126,24 @@ impl Moto {
     /// Makes a user who may take these actions, and returns its variables. From then on signatures and rights are checked, and the
     /// other methods are refused.
     pub fn admit_only(&self, actions: &[&str]) -> Result<BTreeMap<&'static str, OsString>> {
-        let policy = format!(r#"{{"Version":"2012-10-17","Statement":[{{"Effect":"Allow","Action":{actions:?},"Resource":"*"}}]}}"#);
+        let policy = format!(
+            r#"{{"Version":"2012-10-17","Statement":[{{"Effect":"Allow","Action":{actions:?},"Resource":"*"}}]}}"#
+        );
         let policy: String = policy.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let iam = |query: &str| self.ask("iam", &format!("GET /?Version=2010-05-08&UserName=archive&Action={query}"), b"");
+        let iam = |query: &str| {
+            self.ask(
+                "iam",
+                &format!("GET /?Version=2010-05-08&UserName=archive&Action={query}"),
+                b"",
+            )
+        };
         iam("CreateUser")?;
         iam(&format!("PutUserPolicy&PolicyName=archive&PolicyDocument={policy}"))?;
         let key = iam("CreateAccessKey")?;
         let mut variables = self.variables();
-        for (variable, element) in [("AWS_ACCESS_KEY_ID", "AccessKeyId"), ("AWS_SECRET_ACCESS_KEY", "SecretAccessKey")] {
+        for (variable, element) in
+            [("AWS_ACCESS_KEY_ID", "AccessKeyId"), ("AWS_SECRET_ACCESS_KEY", "SecretAccessKey")]
+        {
             variables.insert(variable, elements(&key, element).pop().context(element)?.into());
         }
         self.ask("s3", "POST /moto-api/reset-auth", b"0").map(|_| variables)
@@ -129,34 +153,57 @@ impl Moto {
     fn ask(&self, service: &str, request: &str, body: &[u8]) -> Result<Vec<u8>> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
         stream.set_read_timeout(Some(ANSWER_MAX))?;
-        let signature =
-            format!("AWS4-HMAC-SHA256 Credential={KEY}/20260101/us-east-1/{service}/aws4_request, SignedHeaders=host, Signature=0");
-        let head = format!("host: 127.0.0.1:{}\r\nauthorization: {signature}\r\ncontent-length: {}", self.port, body.len());
-        stream.write_all(&[format!("{request} HTTP/1.0\r\n{head}\r\n\r\n").as_bytes(), body].concat())?;
+        let signature = format!(
+            "AWS4-HMAC-SHA256 Credential={KEY}/20260101/us-east-1/{service}/aws4_request, SignedHeaders=host, Signature=0"
+        );
+        let head = format!(
+            "host: 127.0.0.1:{}\r\nauthorization: {signature}\r\ncontent-length: {}",
+            self.port,
+            body.len()
+        );
+        stream.write_all(
+            &[format!("{request} HTTP/1.0\r\n{head}\r\n\r\n").as_bytes(), body].concat(),
+        )?;
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer)?;
-        ensure!(answer.get(9) == Some(&b'2'), "moto answers {request} with {}", String::from_utf8_lossy(&answer));
-        let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").context("an answer without a head")?;
+        ensure!(
+            answer.get(9) == Some(&b'2'),
+            "moto answers {request} with {}",
+            String::from_utf8_lossy(&answer)
+        );
+        let end = answer
+            .windows(4)
+            .position(|bytes| bytes == b"\r\n\r\n")
+            .context("an answer without a head")?;
         Ok(answer.split_off(end + 4))
     }
 }
 
 pub(super) fn variables(port: u16) -> BTreeMap<&'static str, OsString> {
     let url = format!("http://127.0.0.1:{port}");
-    let pairs =
-        [("AWS_ACCESS_KEY_ID", KEY), ("AWS_SECRET_ACCESS_KEY", "test-secret"), ("AWS_ENDPOINT_URL", &url), ("AWS_METADATA_ENDPOINT", &url)];
+    let pairs = [
+        ("AWS_ACCESS_KEY_ID", KEY),
+        ("AWS_SECRET_ACCESS_KEY", "test-secret"),
+        ("AWS_ENDPOINT_URL", &url),
+        ("AWS_METADATA_ENDPOINT", &url),
+    ];
     pairs.into_iter().map(|(name, value)| (name, value.into())).collect()
 }
 
 fn elements(xml: &[u8], name: &str) -> Vec<String> {
-    String::from_utf8_lossy(xml).split(&format!("<{name}>")).skip(1).filter_map(|rest| Some(rest.split_once('<')?.0.to_owned())).collect()
+    String::from_utf8_lossy(xml)
+        .split(&format!("<{name}>"))
+        .skip(1)
+        .filter_map(|rest| Some(rest.split_once('<')?.0.to_owned()))
+        .collect()
 }
 
 /// The Python that has moto.
 fn installed() -> Result<PathBuf> {
     let mut hasher = DefaultHasher::new();
     REQUIREMENTS.hash(&mut hasher);
-    let folder = cache(&format!("moto-{:016x}", hasher.finish())).context("there is no home directory for moto")?;
+    let folder = cache(&format!("moto-{:016x}", hasher.finish()))
+        .context("there is no home directory for moto")?;
     fs::create_dir_all(&folder)?;
     // Tests and the torture run start side by side.
     let lock = File::create(folder.join("lock"))?;
@@ -169,7 +216,11 @@ fn installed() -> Result<PathBuf> {
             venv/bin/pip install --quiet --disable-pip-version-check --no-compile --no-deps --requirement requirements.txt
             touch installed";
         let output = Command::new("sh").args(["-ec", script]).current_dir(&folder).output()?;
-        ensure!(output.status.success(), "moto can't be installed: {}", String::from_utf8_lossy(&output.stderr));
+        ensure!(
+            output.status.success(),
+            "moto can't be installed: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
     Ok(python)
 }

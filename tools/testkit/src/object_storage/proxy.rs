@@ -63,7 +63,11 @@ impl StorageProxy {
     pub fn start(server: u16) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let port = listener.local_addr()?.port();
-        let state = Arc::new(Mutex::new(State { script: Box::new(|_| Treatment::Pass), requests: Vec::new(), under_way: 0 }));
+        let state = Arc::new(Mutex::new(State {
+            script: Box::new(|_| Treatment::Pass),
+            requests: Vec::new(),
+            under_way: 0,
+        }));
         let weak = Arc::downgrade(&state);
         thread::spawn(move || accept(&listener, &weak, server));
         Ok(Self { port, state })
@@ -117,7 +121,11 @@ impl StorageProxy {
 impl Drop for StorageProxy {
     fn drop(&mut self) {
         // The accepting thread ends at the first connection after the state has gone.
-        self.state = Arc::new(Mutex::new(State { script: Box::new(|_| Treatment::Pass), requests: Vec::new(), under_way: 0 }));
+        self.state = Arc::new(Mutex::new(State {
+            script: Box::new(|_| Treatment::Pass),
+            requests: Vec::new(),
+            under_way: 0,
+        }));
         TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).ok();
     }
 }
@@ -157,7 +165,13 @@ fn serve(client: &TcpStream, state: &Weak<Mutex<State>>, server: u16) -> Result<
     Ok(result?)
 }
 
-fn treat(reader: &mut BufReader<&TcpStream>, request: &Request, mut bytes: Vec<u8>, treatment: &Treatment, server: u16) -> io::Result<()> {
+fn treat(
+    reader: &mut BufReader<&TcpStream>,
+    request: &Request,
+    mut bytes: Vec<u8>,
+    treatment: &Treatment,
+    server: u16,
+) -> io::Result<()> {
     let mut client = *reader.get_ref();
     let rate = if let Treatment::Slow(rate) = treatment { *rate } else { usize::MAX };
     let head = bytes.len();
@@ -167,13 +181,16 @@ fn treat(reader: &mut BufReader<&TcpStream>, request: &Request, mut bytes: Vec<u
         pace(piece.len(), rate);
     }
     match treatment {
-        Treatment::Pass | Treatment::Slow(_) => forward(&bytes, server)?.chunks(rate / 10).try_for_each(|piece| {
-            pace(piece.len(), rate);
-            client.write_all(piece)
-        }),
+        Treatment::Pass | Treatment::Slow(_) => {
+            forward(&bytes, server)?.chunks(rate / 10).try_for_each(|piece| {
+                pace(piece.len(), rate);
+                client.write_all(piece)
+            })
+        }
         Treatment::LoseRequest | Treatment::Hold => Ok(()),
         Treatment::LoseAnswer | Treatment::HoldAnswer => forward(&bytes, server).map(drop),
-        Treatment::CutAnswer => forward(&bytes, server).and_then(|answer| client.write_all(answer.split_at(answer.len() / 2).0)),
+        Treatment::CutAnswer => forward(&bytes, server)
+            .and_then(|answer| client.write_all(answer.split_at(answer.len() / 2).0)),
         Treatment::Repeat(delay) => {
             client.write_all(&forward(&bytes, server)?)?;
             client.shutdown(std::net::Shutdown::Write)?;

@@ -42,8 +42,13 @@ impl Request {
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut head = httparse::Request::new(&mut headers);
         head.parse(&bytes)?;
-        let headers = head.headers.iter().map(|header| (header.name.to_ascii_lowercase(), String::from_utf8_lossy(header.value).into()));
+        let headers = head.headers.iter().map(|header| {
+            (header.name.to_ascii_lowercase(), String::from_utf8_lossy(header.value).into())
+        });
         let (method, target) = head.method.zip(head.path).context("a request line")?;
-        Ok((Self { method: method.into(), target: target.into(), headers: headers.collect() }, bytes))
+        Ok((
+            Self { method: method.into(), target: target.into(), headers: headers.collect() },
+            bytes,
+        ))
     }
 }

@@ -10,8 +10,23 @@ async fn a_server_that_does_not_start_says_why_and_gets_no_settings_of_the_machi
     let mut launch = Launch::new(Path::new("kvstore"), folder.path(), "data").expect("a port");
     launch.environment.insert("REDIS_URL", "ours".into());
     launch.wrapper = ["sh", "-c", "env; echo $0 $*; exit 3"].map(Into::into).into();
-    let error = launch.start().expect("a shell").wait_ready(|| async { false }).await.expect_err("it ended").to_string();
-    let serve = format!("kvstore serve --listen 127.0.0.1:{} --data-dir {}", launch.port(), launch.data_dir.display());
-    assert!(error.contains("exit status: 3") && error.contains("REDIS_URL=ours") && error.contains(&serve), "{error}");
+    let error = launch
+        .start()
+        .expect("a shell")
+        .wait_ready(|| async { false })
+        .await
+        .expect_err("it ended")
+        .to_string();
+    let serve = format!(
+        "kvstore serve --listen 127.0.0.1:{} --data-dir {}",
+        launch.port(),
+        launch.data_dir.display()
+    );
+    assert!(
+        error.contains("exit status: 3")
+            && error.contains("REDIS_URL=ours")
+            && error.contains(&serve),
+        "{error}"
+    );
     assert!(std::env::var_os("HOME").is_some() && !error.contains("HOME"), "{error}");
 }

@@ -57,7 +57,10 @@ fn hears(stream: &mut TcpStream, text: &str) {
 fn hears_nothing(stream: &mut TcpStream) {
     stream.set_read_timeout(Some(SILENCE)).expect("a time-out");
     let heard = stream.read(&mut [0; 16]).expect_err("nothing should come").kind();
-    assert!(matches!(heard, std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut), "{heard:?}");
+    assert!(
+        matches!(heard, std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut),
+        "{heard:?}"
+    );
     stream.set_read_timeout(Some(DEADLINE)).expect("a time-out");
 }
 
@@ -66,7 +69,10 @@ fn hears_nothing(stream: &mut TcpStream) {
 fn is_cut(stream: &mut TcpStream) {
     let read = stream.read(&mut [0; 16]);
     assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
-    assert!(!matches!(&read, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock), "it is silent, and not cut");
+    assert!(
+        !matches!(&read, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock),
+        "it is silent, and not cut"
+    );
 }
 
 #[test]

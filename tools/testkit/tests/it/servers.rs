@@ -18,9 +18,16 @@ fn postgres_keeps_what_was_committed_when_it_is_killed() {
     postgres.sql(name, "CREATE TABLE t AS SELECT 42 AS x").expect("a table");
     for round in 0..3 {
         if round == 1 { postgres.stop() } else { postgres.kill() }.expect("an end");
-        assert!(postgres.sql(name, "SELECT 1").is_err(), "it answers after its end in round {round}");
+        assert!(
+            postgres.sql(name, "SELECT 1").is_err(),
+            "it answers after its end in round {round}"
+        );
         postgres.start_again().expect("a start");
-        assert_eq!(postgres.sql(name, "SELECT x FROM t").expect("an answer"), "42", "in round {round}");
+        assert_eq!(
+            postgres.sql(name, "SELECT x FROM t").expect("an answer"),
+            "42",
+            "in round {round}"
+        );
     }
     assert_eq!(postgres.sql(name, "SHOW max_connections").expect("an answer"), "20");
     let (pid, folder) = (postgres.pid().expect("it runs"), postgres.socket_dir().to_owned());
@@ -39,7 +46,10 @@ fn redis_comes_back_empty_on_its_port() {
     let redis = Redis::start(&["--maxmemory", "10mb"]).expect("a server");
     for round in 0..2 {
         if round == 0 { redis.kill() } else { redis.stop() }.expect("an end");
-        assert!(std::net::TcpStream::connect(("127.0.0.1", redis.port())).is_err(), "it answers after its end in round {round}");
+        assert!(
+            std::net::TcpStream::connect(("127.0.0.1", redis.port())).is_err(),
+            "it answers after its end in round {round}"
+        );
         redis.start_again().expect("a start");
     }
 }

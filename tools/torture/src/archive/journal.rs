@@ -32,7 +32,10 @@ pub(super) struct Write {
 
 impl Write {
     pub(super) fn values(&self) -> impl Iterator<Item = (&String, Option<Bytes>)> {
-        self.changes.iter().enumerate().map(|(item, (key, length))| (key, length.map(|length| value(self.id, item, length))))
+        self.changes
+            .iter()
+            .enumerate()
+            .map(|(item, (key, length))| (key, length.map(|length| value(self.id, item, length))))
     }
 }
 
@@ -70,12 +73,21 @@ pub(super) struct Journal(pub(super) Vec<Vec<Write>>);
 
 impl Journal {
     /// How many writes of each writer a store holds, or what is wrong with it.
-    pub(super) fn compare(&self, contents: &Contents, expected: Expected) -> Result<Vec<usize>, String> {
+    pub(super) fn compare(
+        &self,
+        contents: &Contents,
+        expected: Expected,
+    ) -> Result<Vec<usize>, String> {
         let mut counts = Vec::new();
         for (writer, writes) in self.0.iter().enumerate() {
             let prefix = key_prefix(writer);
-            let own = contents.iter().filter(|(key, _)| key.starts_with(&prefix)).map(|(key, value)| (key, value.clone())).collect();
-            let count = prefix_of(writes, &own).ok_or_else(|| format!("the keys {prefix} are in no state that they ever had"))?;
+            let own = contents
+                .iter()
+                .filter(|(key, _)| key.starts_with(&prefix))
+                .map(|(key, value)| (key, value.clone()))
+                .collect();
+            let count = prefix_of(writes, &own)
+                .ok_or_else(|| format!("the keys {prefix} are in no state that they ever had"))?;
             let (held, lacking) = writes.split_at(count);
             if let Some(write) = lacking.iter().find(|write| expected.requires(write)) {
                 return Err(format!("{expected:?}: it lacks {write:?}"));
@@ -87,15 +99,24 @@ impl Journal {
         }
         let split = || self.0.iter().zip(&counts).map(|(writes, count)| writes.split_at(*count));
         let newest = split().flat_map(|(held, _)| held).filter_map(|write| write.revision).max();
-        match (newest, split().flat_map(|(_, lacking)| lacking).filter_map(|write| write.revision).min()) {
-            (Some(held), Some(lacking)) if lacking < held => Err(format!("it has revision {held}, and lacks {lacking}")),
+        match (
+            newest,
+            split().flat_map(|(_, lacking)| lacking).filter_map(|write| write.revision).min(),
+        ) {
+            (Some(held), Some(lacking)) if lacking < held => {
+                Err(format!("it has revision {held}, and lacks {lacking}"))
+            }
             _ => Ok(counts),
         }
     }
 
     /// The time of the first acknowledgement that a store with so many writes lacks.
     pub(super) fn first_lacking(&self, counts: &[usize]) -> Option<Timestamp> {
-        self.0.iter().zip(counts).filter_map(|(writes, count)| writes.get(*count)?.acknowledged).min()
+        self.0
+            .iter()
+            .zip(counts)
+            .filter_map(|(writes, count)| writes.get(*count)?.acknowledged)
+            .min()
     }
 
     /// Goes on from a store with so many writes: the later ones never happened, and none of the others can be lost any more.
@@ -124,20 +145,32 @@ pub(super) fn key_prefix(writer: usize) -> String {
 
 /// The number of writes after which the keys had these values.
 fn prefix_of(writes: &[Write], found: &BTreeMap<&String, Bytes>) -> Option<usize> {
-    let Some(last_batch) = found.values().filter_map(|value| crate::value::author(value)).map(|(id, _)| id).max() else {
+    let Some(last_batch) =
+        found.values().filter_map(|value| crate::value::author(value)).map(|(id, _)| id).max()
+    else {
         return found.is_empty().then_some(0);
     };
     let batch_count = writes.iter().position(|write| write.id == last_batch)? + 1;
     // With the delete that may follow it, and without.
-    (batch_count..=writes.len().min(batch_count + 1)).rev().find(|count| state_after(writes.split_at(*count).0) == *found)
+    (batch_count..=writes.len().min(batch_count + 1))
+        .rev()
+        .find(|count| state_after(writes.split_at(*count).0) == *found)
 }
 
 fn state_after(writes: &[Write]) -> BTreeMap<&String, Bytes> {
     let mut last = BTreeMap::new();
     for write in writes {
-        last.extend(write.changes.iter().enumerate().map(|(item, (key, length))| (key, (write.id, item, *length))));
+        last.extend(
+            write
+                .changes
+                .iter()
+                .enumerate()
+                .map(|(item, (key, length))| (key, (write.id, item, *length))),
+        );
     }
-    last.into_iter().filter_map(|(key, (id, item, length))| Some((key, value(id, item, length?)))).collect()
+    last.into_iter()
+        .filter_map(|(key, (id, item, length))| Some((key, value(id, item, length?))))
+        .collect()
 }
 
 #[cfg(test)]
@@ -157,12 +190,17 @@ mod tests {
             acknowledged: Some(second(10 * id.cast_signed() + 1)),
             revision: length.map(|_| id),
         };
-        let first = vec![write(1, &["0/0", "0/1"], Some(30)), write(3, &["0/0", "0/1"], Some(30)), write(4, &["0/1"], None)];
+        let first = vec![
+            write(1, &["0/0", "0/1"], Some(30)),
+            write(3, &["0/0", "0/1"], Some(30)),
+            write(4, &["0/1"], None),
+        ];
         Journal(vec![first, vec![write(2, &["1/0"], Some(30))]])
     }
 
     fn contents(journal: &Journal, counts: [usize; 2]) -> Contents {
-        let states = journal.0.iter().zip(counts).flat_map(|(writes, count)| state_after(&writes[..count]));
+        let states =
+            journal.0.iter().zip(counts).flat_map(|(writes, count)| state_after(&writes[..count]));
         states.map(|(key, value)| (key.clone(), value)).collect()
     }
 
@@ -179,7 +217,9 @@ mod tests {
             (Expected::Until(second(15)), &[[1, 0], [1, 1], [2, 1], [3, 1]]),
         ] {
             let all = (0..=3).flat_map(|first| [[first, 0], [first, 1]]);
-            let passed: Vec<_> = all.filter(|counts| journal.compare(&contents(&journal, *counts), expected).is_ok()).collect();
+            let passed: Vec<_> = all
+                .filter(|counts| journal.compare(&contents(&journal, *counts), expected).is_ok())
+                .collect();
             assert_eq!(passed, passing, "{expected:?}");
         }
     }

@@ -32,7 +32,12 @@ pub(crate) enum Place {
 }
 
 /// `seconds`: how many random seconds are restored in all.
-pub(crate) async fn run(setup: &Setup, place: Place, count: u32, seconds: u32) -> anyhow::Result<Report> {
+pub(crate) async fn run(
+    setup: &Setup,
+    place: Place,
+    count: u32,
+    seconds: u32,
+) -> anyhow::Result<Report> {
     let name = format!("archive-{place:?}").to_lowercase();
     let disk = match Disk::mounted(&setup.scratch, &name, DISK_MIB)? {
         Ok(disk) => disk,
@@ -40,13 +45,18 @@ pub(crate) async fn run(setup: &Setup, place: Place, count: u32, seconds: u32) -
     };
     let storage = match place {
         Place::Bucket => Storage::bucket()?,
-        Place::Directory => Storage::directory(Disk::mounted(&setup.scratch, "place", DISK_MIB)?.map_err(anyhow::Error::msg)?)?,
+        Place::Directory => Storage::directory(
+            Disk::mounted(&setup.scratch, "place", DISK_MIB)?.map_err(anyhow::Error::msg)?,
+        )?,
     };
     let mut rounds = Rounds::new(setup, &name, disk, storage)?;
     // Half of them while the archive grows, the others from all of it.
     let seconds_each = seconds / 2 / count.max(1);
     for (number, round) in (1..).zip(plan(count)) {
-        rounds.run(round, seconds_each).await.with_context(|| format!("round {number}, {round:?}"))?;
+        rounds
+            .run(round, seconds_each)
+            .await
+            .with_context(|| format!("round {number}, {round:?}"))?;
         say(&format!("{name}: round {number} of {count}, {round:?}"));
     }
     rounds.finish(seconds).await.context("after the last round")?;

@@ -42,7 +42,9 @@ pub(super) fn plan(count: u32) -> impl Iterator<Item = Round> {
     let shuffled = || {
         let endings = [Ending::Kill, Ending::PowerCut, Ending::Stop, Ending::MachineLost];
         let conditions = [Condition::Healthy, Condition::Flaky, Condition::Away, Condition::Full];
-        let short = conditions.into_iter().flat_map(|condition| endings.map(|ending| (Trouble::Storage(condition), ending)));
+        let short = conditions
+            .into_iter()
+            .flat_map(|condition| endings.map(|ending| (Trouble::Storage(condition), ending)));
         let long = [
             (Trouble::DefaultLag, Ending::MachineLost),
             (Trouble::LongOutage, Ending::Kill),
@@ -51,7 +53,8 @@ pub(super) fn plan(count: u32) -> impl Iterator<Item = Round> {
             (Trouble::RolledBack, Ending::Kill),
             (Trouble::Overlap, Ending::Stop),
         ];
-        let mut rounds: Vec<_> = short.chain(long).map(|(trouble, ending)| Round { trouble, ending }).collect();
+        let mut rounds: Vec<_> =
+            short.chain(long).map(|(trouble, ending)| Round { trouble, ending }).collect();
         rounds.shuffle(&mut rand::rng());
         rounds
     };

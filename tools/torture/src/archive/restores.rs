@@ -36,7 +36,10 @@ impl Restores {
 
     /// Restores the newest state into a directory that is not there.
     pub(super) async fn restore_into(&self, data_dir: &Path) -> Result<()> {
-        succeeded("restore", &self.run(&["restore"], &["--data-dir".into(), data_dir.display().to_string()]).await?)
+        succeeded(
+            "restore",
+            &self.run(&["restore"], &["--data-dir".into(), data_dir.display().to_string()]).await?,
+        )
     }
 
     pub(super) async fn check(&self) -> Result<()> {
@@ -44,23 +47,44 @@ impl Restores {
     }
 
     /// Returns how many writes of each writer the restored store has.
-    pub(super) async fn compare(&mut self, journal: &Journal, expected: Expected) -> Result<Vec<usize>> {
+    pub(super) async fn compare(
+        &mut self,
+        journal: &Journal,
+        expected: Expected,
+    ) -> Result<Vec<usize>> {
         succeeded(&format!("restore of {expected:?}"), &self.restore(expected, None).await?)?;
         self.compare_restored(journal, expected).await
     }
 
     /// Verifies that an abandoned history contains every write in its journal, and then discards it.
-    pub(super) async fn recover_and_discard(&mut self, history: &str, journal: &Journal) -> Result<()> {
-        succeeded("restore of the abandoned history", &self.restore(Expected::ALL, Some(history)).await?)?;
+    pub(super) async fn recover_and_discard(
+        &mut self,
+        history: &str,
+        journal: &Journal,
+    ) -> Result<()> {
+        succeeded(
+            "restore of the abandoned history",
+            &self.restore(Expected::ALL, Some(history)).await?,
+        )?;
         self.compare_restored(journal, Expected::ALL).await?;
-        succeeded("discard", &self.run(&["archive", "discard"], &[format!("--history={history}"), "--yes".into()]).await?)
+        succeeded(
+            "discard",
+            &self
+                .run(&["archive", "discard"], &[format!("--history={history}"), "--yes".into()])
+                .await?,
+        )
     }
 
     /// Restores a random second of these times. Now and then a revision of that second too.
-    pub(super) async fn compare_random(&mut self, journal: &Journal, times: &[Range<Timestamp>]) -> Result<()> {
+    pub(super) async fn compare_random(
+        &mut self,
+        journal: &Journal,
+        times: &[Range<Timestamp>],
+    ) -> Result<()> {
         let Some(second) = random_second(times)? else { return Ok(()) };
         self.compare(journal, Expected::At(second)).await?;
-        let before = times.iter().find(|range| range.contains(&second)).map_or(second, |range| range.start);
+        let before =
+            times.iter().find(|range| range.contains(&second)).map_or(second, |range| range.start);
         let revision = journal.revision_within(before.max(second - Duration::from_secs(1)), second);
         if let Some(revision) = revision.filter(|_| rand::rng().random_ratio(1, 5)) {
             self.compare(journal, revision).await?;
@@ -69,13 +93,21 @@ impl Restores {
     }
 
     /// A second that may lie in a gap is restored rightly, or refused.
-    pub(super) async fn compare_or_refuse(&mut self, journal: &Journal, times: Range<Timestamp>) -> Result<()> {
+    pub(super) async fn compare_or_refuse(
+        &mut self,
+        journal: &Journal,
+        times: Range<Timestamp>,
+    ) -> Result<()> {
         let Some(second) = random_second(&[times])? else { return Ok(()) };
         let output = self.restore(Expected::At(second), None).await?;
         match output.status.code() {
             Some(0) => self.compare_restored(journal, Expected::At(second)).await.map(drop)?,
             Some(2) => self.refused += 1,
-            _ => bail!("a restore of {second}, in a gap, ended with {}: {}", output.status, String::from_utf8_lossy(&output.stderr)),
+            _ => bail!(
+                "a restore of {second}, in a gap, ended with {}: {}",
+                output.status,
+                String::from_utf8_lossy(&output.stderr)
+            ),
         }
         Ok(())
     }
@@ -95,7 +127,11 @@ impl Restores {
         self.run(&["restore"], &arguments).await
     }
 
-    async fn compare_restored(&mut self, journal: &Journal, expected: Expected) -> Result<Vec<usize>> {
+    async fn compare_restored(
+        &mut self,
+        journal: &Journal,
+        expected: Expected,
+    ) -> Result<Vec<usize>> {
         let server = Server::start(&self.launch).await?;
         let contents = contents(&server.client).await?;
         server.kill().await?;
@@ -104,24 +140,40 @@ impl Restores {
             Expected::At(_) => self.seconds += 1,
             Expected::Revision { .. } => self.revisions += 1,
         }
-        journal.compare(&contents, expected).map_err(|fault| anyhow!("a restored store is wrong: {fault}"))
+        journal
+            .compare(&contents, expected)
+            .map_err(|fault| anyhow!("a restored store is wrong: {fault}"))
     }
 
     async fn run(&self, verb: &[&str], arguments: &[String]) -> Result<Output> {
         let mut command = self.launch.command();
-        command.args(verb).arg(&self.place).args(arguments).envs(&self.launch.environment).kill_on_drop(true);
-        Ok(tokio::time::timeout(COMMAND_MAX, command.output()).await.with_context(|| format!("{verb:?} hangs"))??)
+        command
+            .args(verb)
+            .arg(&self.place)
+            .args(arguments)
+            .envs(&self.launch.environment)
+            .kill_on_drop(true);
+        Ok(tokio::time::timeout(COMMAND_MAX, command.output())
+            .await
+            .with_context(|| format!("{verb:?} hangs"))??)
     }
 }
 
 fn succeeded(what: &str, output: &Output) -> Result<()> {
-    let said = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat();
+    let said =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat();
     ensure!(output.status.success(), "{what} ended with {}: {said}", output.status);
     Ok(())
 }
 
 /// A whole second within one of these times, if they have any.
 fn random_second(times: &[Range<Timestamp>]) -> Result<Option<Timestamp>> {
-    let seconds: Vec<_> = times.iter().flat_map(|range| range.start.as_second() + 1..=range.end.as_second()).collect();
-    Ok(seconds.choose(&mut rand::rng()).map(|second| Timestamp::from_second(*second)).transpose()?)
+    let seconds: Vec<_> = times
+        .iter()
+        .flat_map(|range| range.start.as_second() + 1..=range.end.as_second())
+        .collect();
+    Ok(seconds
+        .choose(&mut rand::rng())
+        .map(|second| Timestamp::from_second(*second))
+        .transpose()?)
 }

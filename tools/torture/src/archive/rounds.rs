@@ -83,18 +83,40 @@ impl Rounds {
             // The log stays for the archive alone.
             ("KVSTORE_CHANGES_KEPT_MB", "1".into()),
         ]);
-        let (restores, journal) = (Restores::new(setup.launch(&format!("{name}-restored"))?, &storage), Journal(vec![Vec::new(); WRITERS]));
+        let (restores, journal) = (
+            Restores::new(setup.launch(&format!("{name}-restored"))?, &storage),
+            Journal(vec![Vec::new(); WRITERS]),
+        );
         let (restorable, on_disk) = (Vec::new(), Expected::ALL);
         let mut second = setup.launch(&format!("{name}-second"))?;
         second.environment.clone_from(&launch.environment);
         let (longest_loss, slowest_report) = Default::default();
-        Ok(Self { launch, disk, storage, journal, restores, restorable, on_disk, acknowledged: 0, longest_loss, second, slowest_report })
+        Ok(Self {
+            launch,
+            disk,
+            storage,
+            journal,
+            restores,
+            restorable,
+            on_disk,
+            acknowledged: 0,
+            longest_loss,
+            second,
+            slowest_report,
+        })
     }
 
     /// `seconds`: how many random seconds are restored after it.
-    pub(super) async fn run(&mut self, Round { trouble, ending }: Round, seconds: u32) -> Result<()> {
+    pub(super) async fn run(
+        &mut self,
+        Round { trouble, ending }: Round,
+        seconds: u32,
+    ) -> Result<()> {
         self.launch.environment.insert("KVSTORE_ARCHIVE_EVERY", "1s".into());
-        let uses_defaults = matches!(trouble, Trouble::DefaultLag | Trouble::Emptied | Trouble::RolledBack | Trouble::Overlap);
+        let uses_defaults = matches!(
+            trouble,
+            Trouble::DefaultLag | Trouble::Emptied | Trouble::RolledBack | Trouble::Overlap
+        );
         if uses_defaults {
             self.launch.environment.remove("KVSTORE_ARCHIVE_EVERY");
         }
@@ -127,7 +149,8 @@ impl Rounds {
         };
         let counts = self.restores.compare(&self.journal, expected).await?;
         if let Some(lacking) = self.journal.first_lacking(&counts).filter(|_| is_healthy) {
-            self.longest_loss = self.longest_loss.max(ended.duration_since(lacking).try_into().unwrap_or_default());
+            self.longest_loss =
+                self.longest_loss.max(ended.duration_since(lacking).try_into().unwrap_or_default());
         }
         for _ in 0..seconds {
             self.restores.compare_random(&self.journal, &self.restorable).await?;
@@ -175,13 +198,20 @@ impl Rounds {
     async fn start(&mut self) -> Result<Server> {
         let server = Server::start(&self.launch).await?;
         let counts = self.journal.compare(&contents(&server.client).await?, self.on_disk);
-        self.journal.settle(&counts.map_err(|fault| anyhow!("the server's own store is wrong: {fault}"))?, Timestamp::now());
+        self.journal.settle(
+            &counts.map_err(|fault| anyhow!("the server's own store is wrong: {fault}"))?,
+            Timestamp::now(),
+        );
         self.on_disk = Expected::ALL;
         Ok(server)
     }
 
     /// Lets the writers work under a trouble. Returns the times that may have become a gap.
-    async fn cause(&mut self, trouble: Trouble, client: &Client) -> Result<Option<Range<Timestamp>>> {
+    async fn cause(
+        &mut self,
+        trouble: Trouble,
+        client: &Client,
+    ) -> Result<Option<Range<Timestamp>>> {
         let mut gap = None;
         match trouble {
             Trouble::Storage(condition) => self.storage.set(condition).await?,
@@ -189,7 +219,10 @@ impl Rounds {
             Trouble::LongOutage => {
                 self.storage.set(Condition::Away).await?;
                 self.watch(client, LONG_OUTAGE).await?;
-                ensure!(health(client).await?.problem.is_some(), "health reports no problem after an outage of {LONG_OUTAGE:?}");
+                ensure!(
+                    health(client).await?.problem.is_some(),
+                    "health reports no problem after an outage of {LONG_OUTAGE:?}"
+                );
                 self.catch_up(client).await?;
             }
             Trouble::Emptied => self.empty_archive(client).await?,
@@ -207,21 +240,33 @@ impl Rounds {
         filler.take(Left::Bytes((FLOOR_MIB + ROOM_MIB) << 20)).await?;
         let (ballast, mut written) = (Bytes::from(vec![b'b'; 1 << 20]), 0);
         while written < BALLAST_MIB {
-            ensure!(begun.elapsed() < CATCH_UP_MAX, "the held log stops writes: {written} of {BALLAST_MIB} MiB were taken");
+            ensure!(
+                begun.elapsed() < CATCH_UP_MAX,
+                "the held log stops writes: {written} of {BALLAST_MIB} MiB were taken"
+            );
             match request::put(client, "ballast", ballast.clone()).await {
                 Ok(()) => written += 1,
-                Err(error) if error.outcome() == WriteOutcome::NotApplied => tokio::time::sleep(POLL).await,
+                Err(error) if error.outcome() == WriteOutcome::NotApplied => {
+                    tokio::time::sleep(POLL).await
+                }
                 Err(error) => return Err(error.into()),
             }
         }
         while !health(client).await?.problem.is_some_and(|problem| problem.contains("gap")) {
-            ensure!(begun.elapsed() < 2 * CATCH_UP_MAX, "health reports no gap: {:?}", health(client).await?);
+            ensure!(
+                begun.elapsed() < 2 * CATCH_UP_MAX,
+                "health reports no gap: {:?}",
+                health(client).await?
+            );
             tokio::time::sleep(POLL).await;
         }
         let before = std::mem::take(&mut self.restorable);
         self.catch_up(client).await?;
         filler.give_back().await?;
-        let gap = before.last().zip(self.restorable.first()).map(|(before, after)| before.end..after.start);
+        let gap = before
+            .last()
+            .zip(self.restorable.first())
+            .map(|(before, after)| before.end..after.start);
         self.restorable.splice(..0, before);
         gap.context("nothing is restorable")
     }
@@ -264,16 +309,23 @@ impl Rounds {
             Ending::Kill | Ending::MachineLost => server.kill().await.map(|()| false),
             Ending::Stop => {
                 let status = server.stop().await?;
-                ensure!(status.success() || status.code() == Some(EXIT_UNARCHIVED), "the server ended with {status} on SIGTERM");
+                ensure!(
+                    status.success() || status.code() == Some(EXIT_UNARCHIVED),
+                    "the server ended with {status} on SIGTERM"
+                );
                 Ok(status.success())
             }
             Ending::PowerCut => {
                 // A machine without power answers nothing: see `forget_answers_after`.
                 server.process.signal(Signal::STOP)?;
-                let mut disks: Vec<_> = [Some(&mut self.disk), self.storage.disk()].into_iter().flatten().collect();
+                let mut disks: Vec<_> =
+                    [Some(&mut self.disk), self.storage.disk()].into_iter().flatten().collect();
                 disks.iter().try_for_each(|disk| disk.cut_power())?;
                 server.kill().await?;
-                disks.iter_mut().try_for_each(|disk| disk.unmount().and_then(|()| disk.mount())).map(|()| false)
+                disks
+                    .iter_mut()
+                    .try_for_each(|disk| disk.unmount().and_then(|()| disk.mount()))
+                    .map(|()| false)
             }
         }
     }
@@ -282,9 +334,16 @@ impl Rounds {
 async fn health(client: &Client) -> Result<Health> {
     let asked = Timestamp::now();
     let document = client.health().await?.document;
-    let member = |name: &str| document.pointer(&format!("/archive/{name}")).with_context(|| format!("no archive.{name} in {document}"));
+    let member = |name: &str| {
+        document
+            .pointer(&format!("/archive/{name}"))
+            .with_context(|| format!("no archive.{name} in {document}"))
+    };
     Ok(Health {
-        archived_until: asked - Duration::from_secs(member("behind_seconds")?.as_u64().context("behind_seconds is no number")?),
+        archived_until: asked
+            - Duration::from_secs(
+                member("behind_seconds")?.as_u64().context("behind_seconds is no number")?,
+            ),
         is_restorable: member("restorable_since")?.is_string(),
         problem: member("problem")?.as_str().map(str::to_owned),
     })

@@ -34,7 +34,11 @@ impl Storage {
     pub(super) fn bucket() -> Result<Self> {
         // Most listings have several pages.
         let moto = Moto::start(50)?;
-        Ok(Self::Bucket { name: moto.new_bucket()?, proxy: StorageProxy::start(moto.port())?, moto })
+        Ok(Self::Bucket {
+            name: moto.new_bucket()?,
+            proxy: StorageProxy::start(moto.port())?,
+            moto,
+        })
     }
 
     pub(super) fn directory(disk: Disk) -> Result<Self> {
@@ -71,13 +75,25 @@ impl Storage {
         match (self, condition) {
             (Self::Bucket { proxy, .. }, Condition::Healthy) => proxy.treat_all(Treatment::Pass),
             (Self::Bucket { proxy, .. }, Condition::Flaky) => proxy.script(|_| flaky()),
-            (Self::Bucket { proxy, .. }, Condition::Away) => proxy.treat_all(Treatment::LoseRequest),
+            (Self::Bucket { proxy, .. }, Condition::Away) => {
+                proxy.treat_all(Treatment::LoseRequest)
+            }
             (Self::Bucket { proxy, .. }, Condition::Full) => {
                 let is_write = |method: &str| matches!(method, "PUT" | "POST");
-                proxy.script(move |request| if is_write(&request.method) { Treatment::Answer(Answer::full()) } else { Treatment::Pass });
+                proxy.script(move |request| {
+                    if is_write(&request.method) {
+                        Treatment::Answer(Answer::full())
+                    } else {
+                        Treatment::Pass
+                    }
+                });
             }
-            (Self::Directory { filler, .. }, Condition::Healthy | Condition::Flaky) => filler.give_back().await?,
-            (Self::Directory { filler, .. }, Condition::Away | Condition::Full) => filler.take(Left::Bytes(0)).await?,
+            (Self::Directory { filler, .. }, Condition::Healthy | Condition::Flaky) => {
+                filler.give_back().await?
+            }
+            (Self::Directory { filler, .. }, Condition::Away | Condition::Full) => {
+                filler.take(Left::Bytes(0)).await?
+            }
         }
         Ok(())
     }
@@ -85,7 +101,9 @@ impl Storage {
     /// Deletes every object, as a lifecycle rule or a mistaken command would.
     pub(super) fn empty(&self) -> Result<()> {
         match self {
-            Self::Bucket { moto, name, .. } => moto.names(name)?.iter().try_for_each(|object| moto.delete(name, object)),
+            Self::Bucket { moto, name, .. } => {
+                moto.names(name)?.iter().try_for_each(|object| moto.delete(name, object))
+            }
             Self::Directory { disk, .. } => {
                 // Moving each entry away is atomic, so it cannot fail because of a concurrent upload.
                 let trash = tempfile::tempdir_in(&disk.path)?;

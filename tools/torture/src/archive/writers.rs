@@ -32,7 +32,9 @@ pub(super) struct Writers {
 impl Writers {
     pub(super) fn start(client: &Client) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let tasks = (0..WRITERS).map(|writer| tokio::spawn(write(client.clone(), writer, Arc::clone(&stop)))).collect();
+        let tasks = (0..WRITERS)
+            .map(|writer| tokio::spawn(write(client.clone(), writer, Arc::clone(&stop))))
+            .collect();
         Self { stop, tasks }
     }
 
@@ -57,10 +59,16 @@ impl Drop for Writers {
 
 /// What a store holds of the writers' keys.
 pub(super) async fn contents(client: &Client) -> Result<Contents> {
-    let (mut contents, mut pages) = (Contents::new(), client.pages(&PageQuery { prefix: Some(PREFIX.into()), ..PageQuery::default() }));
+    let (mut contents, mut pages) = (
+        Contents::new(),
+        client.pages(&PageQuery { prefix: Some(PREFIX.into()), ..PageQuery::default() }),
+    );
     while let Some(page) = pages.next_page().await? {
         for entry in page {
-            contents.insert(entry.key.as_str().to_owned(), entry.value.context("an entry of a page has no value")?);
+            contents.insert(
+                entry.key.as_str().to_owned(),
+                entry.value.context("an entry of a page has no value")?,
+            );
         }
     }
     Ok(contents)
@@ -69,10 +77,14 @@ pub(super) async fn contents(client: &Client) -> Result<Contents> {
 /// Ends after a write whose outcome is unknown.
 async fn write(client: Client, writer: usize, stop: Arc<AtomicBool>) -> Result<Vec<Write>> {
     let mut writes: Vec<Write> = Vec::new();
-    while !stop.load(Ordering::Relaxed) && writes.last().is_none_or(|last| last.acknowledged.is_some()) {
+    while !stop.load(Ordering::Relaxed)
+        && writes.last().is_none_or(|last| last.acknowledged.is_some())
+    {
         let mut write = choose(writer, writes.last());
         match send(&client, &write).await? {
-            Ok(revision) => (write.acknowledged, write.revision) = (Some(Timestamp::now()), revision),
+            Ok(revision) => {
+                (write.acknowledged, write.revision) = (Some(Timestamp::now()), revision)
+            }
             Err(error) if error.outcome() == WriteOutcome::NotApplied => {
                 tokio::time::sleep(Duration::from_millis(PAUSE_MS.end)).await;
                 continue;
@@ -88,24 +100,38 @@ async fn write(client: Client, writer: usize, stop: Arc<AtomicBool>) -> Result<V
 fn choose(writer: usize, before: Option<&Write>) -> Write {
     static NEXT_ID: AtomicU64 = AtomicU64::new(1);
     let mut random = rand::rng();
-    let changes = match before.and_then(|before| before.changes.get(1)).filter(|_| random.random_ratio(1, 4)) {
-        Some((key, _)) => vec![(key.clone(), None)],
-        None => {
-            let count = random.random_range(0..5);
-            let keys = [0].into_iter().chain(sample(&mut random, KEYS - 1, count).into_iter().map(|key| key + 1));
-            let length =
-                |random: &mut rand::rngs::ThreadRng| if random.random_ratio(1, 200) { 100_000 } else { random.random_range(20..400) };
-            keys.map(|key| (format!("{}{key}", key_prefix(writer)), Some(length(&mut random)))).collect()
-        }
-    };
-    Write { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), changes, sent: Timestamp::now(), acknowledged: None, revision: None }
+    let changes =
+        match before.and_then(|before| before.changes.get(1)).filter(|_| random.random_ratio(1, 4))
+        {
+            Some((key, _)) => vec![(key.clone(), None)],
+            None => {
+                let count = random.random_range(0..5);
+                let keys = [0]
+                    .into_iter()
+                    .chain(sample(&mut random, KEYS - 1, count).into_iter().map(|key| key + 1));
+                let length = |random: &mut rand::rngs::ThreadRng| {
+                    if random.random_ratio(1, 200) { 100_000 } else { random.random_range(20..400) }
+                };
+                keys.map(|key| (format!("{}{key}", key_prefix(writer)), Some(length(&mut random))))
+                    .collect()
+            }
+        };
+    Write {
+        id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+        changes,
+        sent: Timestamp::now(),
+        acknowledged: None,
+        revision: None,
+    }
 }
 
 /// The revision of a batch.
 async fn send(client: &Client, write: &Write) -> Result<Result<Option<u64>, ClientError>> {
     let mut items = Vec::new();
     for (key, value) in write.values() {
-        let Some(value) = value else { return Ok(request::delete(client, key).await.map(|_| None)) };
+        let Some(value) = value else {
+            return Ok(request::delete(client, key).await.map(|_| None));
+        };
         items.push(BatchItem { key: Key::new(key)?, value, ttl: None, condition: None });
     }
     Ok(client.batch(&items, None).await.map(|answer| answer.revision.map(|revision| revision.0)))

@@ -25,7 +25,11 @@ const COLD_VALUE_BYTES: usize = 256 << 10;
 const TRICKLE: Duration = Duration::from_millis(900);
 
 /// Writes so much ballast through these nodes, within the limits of all.
-pub(super) async fn write(deployment: &mut Deployment, through: &[usize], mib: usize) -> anyhow::Result<()> {
+pub(super) async fn write(
+    deployment: &mut Deployment,
+    through: &[usize],
+    mib: usize,
+) -> anyhow::Result<()> {
     let value = Bytes::from(vec![b'b'; BALLAST_MIB << 20]);
     for _ in 0..mib.div_ceil(BALLAST_MIB) {
         deployment.put(through, "ballast", &value).await?;
@@ -35,7 +39,11 @@ pub(super) async fn write(deployment: &mut Deployment, through: &[usize], mib: u
 }
 
 /// Writes ballast until each of `nodes` has begun another file of its log. Returns the files that were the newest before.
-pub(super) async fn fill_log_file(deployment: &mut Deployment, through: &[usize], nodes: &[usize]) -> anyhow::Result<Vec<PathBuf>> {
+pub(super) async fn fill_log_file(
+    deployment: &mut Deployment,
+    through: &[usize],
+    nodes: &[usize],
+) -> anyhow::Result<Vec<PathBuf>> {
     let mut newest = Vec::new();
     for index in nodes {
         deployment.until_serving(*index).await?;
@@ -81,8 +89,16 @@ pub(super) async fn ensure_cold_values(deployment: &mut Deployment) -> anyhow::R
 pub(super) async fn check_cold_values(deployment: &Deployment, index: usize) -> anyhow::Result<()> {
     let node = deployment.node(index)?;
     for number in 0..COLD_VALUES {
-        let read = eventually("a sound copy of the cold values", async || request::get(&node.probe, &cold_key(number)).await).await?;
-        anyhow::ensure!(read == Some(cold_value(number)), "{} has another {} than was written", node.name, cold_key(number));
+        let read = eventually("a sound copy of the cold values", async || {
+            request::get(&node.probe, &cold_key(number)).await
+        })
+        .await?;
+        anyhow::ensure!(
+            read == Some(cold_value(number)),
+            "{} has another {} than was written",
+            node.name,
+            cold_key(number)
+        );
     }
     Ok(())
 }

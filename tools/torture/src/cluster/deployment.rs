@@ -35,7 +35,11 @@ pub(super) struct Leader {
 
 impl Deployment {
     /// Starts a cluster whose nodes have one additional environment variable. The inner error is the reason why this machine can't do that.
-    pub(super) async fn start(setup: &Setup, count: u8, variable: (&'static str, &str)) -> anyhow::Result<Result<Self, String>> {
+    pub(super) async fn start(
+        setup: &Setup,
+        count: u8,
+        variable: (&'static str, &str),
+    ) -> anyhow::Result<Result<Self, String>> {
         let shim = Shim::compile(&setup.scratch).await?;
         let mut machines = Vec::new();
         for number in 1..=count + 1 {
@@ -44,7 +48,12 @@ impl Deployment {
                 Err(why) => return Ok(Err(why)),
             }
         }
-        let mut deployment = Self { machines, peaks: Peaks::default(), outages: BTreeMap::new(), has_cold_values: false };
+        let mut deployment = Self {
+            machines,
+            peaks: Peaks::default(),
+            outages: BTreeMap::new(),
+            has_cold_values: false,
+        };
         deployment.start_nodes(&deployment.all()).await?;
         deployment.until_all_serve().await?;
         Ok(Ok(deployment))
@@ -82,7 +91,13 @@ impl Deployment {
 
     /// Starts a node with the present addresses of the members. The list has three or five, so the spare one leaves out the first.
     pub(super) async fn start_node(&mut self, index: usize) -> anyhow::Result<()> {
-        let urls: Vec<_> = self.machines.iter().skip(usize::from(index == self.count())).take(self.count()).map(Node::url).collect();
+        let urls: Vec<_> = self
+            .machines
+            .iter()
+            .skip(usize::from(index == self.count()))
+            .take(self.count())
+            .map(Node::url)
+            .collect();
         self.node_mut(index)?.start(&urls.join(",")).await
     }
 
@@ -121,7 +136,11 @@ impl Deployment {
             for &index in indexes {
                 let Ok(health) = self.node(index)?.probe.health().await else { continue };
                 let term = health.document.pointer("/cluster/term").and_then(|term| term.as_u64());
-                views.push((term, health.document.pointer("/cluster/role").is_some_and(|role| role == "leader"), index));
+                views.push((
+                    term,
+                    health.document.pointer("/cluster/role").is_some_and(|role| role == "leader"),
+                    index,
+                ));
             }
             match views.iter().max() {
                 Some(&(Some(term), true, index)) => Ok(Leader { index, term }),
@@ -143,7 +162,12 @@ impl Deployment {
     }
 
     /// Writes a value outside of the journal, through one of these nodes after the other until it is acknowledged.
-    pub(super) async fn put(&self, through: &[usize], key: &str, value: &Bytes) -> anyhow::Result<()> {
+    pub(super) async fn put(
+        &self,
+        through: &[usize],
+        key: &str,
+        value: &Bytes,
+    ) -> anyhow::Result<()> {
         let mut nodes = through.iter().cycle();
         eventually(&format!("a write of {} bytes to {key}", value.len()), async || {
             let node = self.node(*nodes.next().context("no nodes")?)?;
@@ -153,9 +177,16 @@ impl Deployment {
     }
 
     /// Waits until each of these nodes takes a write, and notes how long the fault kept them from it.
-    pub(super) async fn writes_go_on(&mut self, at: &[usize], fault: Fault, since: Instant) -> anyhow::Result<()> {
+    pub(super) async fn writes_go_on(
+        &mut self,
+        at: &[usize],
+        fault: Fault,
+        since: Instant,
+    ) -> anyhow::Result<()> {
         for index in at {
-            self.put(&[*index], "probe", &Bytes::from_static(b"on")).await.context("writes do not go on")?;
+            self.put(&[*index], "probe", &Bytes::from_static(b"on"))
+                .await
+                .context("writes do not go on")?;
         }
         self.outages.entry(fault).or_default().push(since.elapsed());
         Ok(())

@@ -25,7 +25,12 @@ pub(super) enum End {
 }
 
 /// Ends the leader so many times, and starts it again.
-pub(super) async fn run(deployment: &mut Deployment, times: u32, end: End, pace: Pace) -> anyhow::Result<Report> {
+pub(super) async fn run(
+    deployment: &mut Deployment,
+    times: u32,
+    end: End,
+    pace: Pace,
+) -> anyhow::Result<Report> {
     let (mut rounds, mut gaps) = (Rounds::with_shape(pace.load()), Vec::new());
     let clients = deployment.clients();
     observe::clear(clients.first().context("no nodes")?).await?;
@@ -53,7 +58,10 @@ pub(super) async fn run(deployment: &mut Deployment, times: u32, end: End, pace:
         }
     }
     gaps.sort_unstable();
-    let (median, longest) = (gaps.get(gaps.len() / 2).copied().unwrap_or_default(), gaps.last().copied().unwrap_or_default());
+    let (median, longest) = (
+        gaps.get(gaps.len() / 2).copied().unwrap_or_default(),
+        gaps.last().copied().unwrap_or_default(),
+    );
     if longest > GAP_MAX {
         rounds.faults.push(format!("no write was acknowledged for {longest:.2?}"));
     }

@@ -43,7 +43,11 @@ impl DataDir {
 
     /// How many copies the node has installed: each is a database with the next number.
     pub(super) fn copies_installed(&self) -> anyhow::Result<u32> {
-        let number = self.database()?.strip_prefix("db-").context("the name of a database")?.parse::<u32>()?;
+        let number = self
+            .database()?
+            .strip_prefix("db-")
+            .context("the name of a database")?
+            .parse::<u32>()?;
         Ok(number.saturating_sub(1))
     }
 
@@ -70,15 +74,30 @@ impl DataDir {
     pub(super) fn flip_in_log(&self, pick: usize) -> anyhow::Result<()> {
         let file = self.log_files().pop().context("no log")?;
         // The rest of the file is preallocated.
-        let written = fs::read(&file)?.iter().rposition(|byte| *byte != 0).context("an empty file of the log")?;
+        let written = fs::read(&file)?
+            .iter()
+            .rposition(|byte| *byte != 0)
+            .context("an empty file of the log")?;
         flip(&file, (written - pick % written.clamp(1, LOG_TAIL_BYTES)) as u64)
     }
 
     /// Flips a byte so far behind each occurrence of a text in the tables. There must be one.
     pub(super) async fn flip_in_tables(&self, text: &str, behind: u64) -> anyhow::Result<()> {
         let mut grep = Command::new("grep");
-        grep.args(["-r", "-H", "-o", "-b", "-a", "-F", "--include=*.blob", "--include=*.sst", text]).arg(self.0.join(self.database()?));
-        let found = String::from_utf8(grep.env("LC_ALL", "C").stdin(Stdio::null()).output().await?.stdout)?;
+        grep.args([
+            "-r",
+            "-H",
+            "-o",
+            "-b",
+            "-a",
+            "-F",
+            "--include=*.blob",
+            "--include=*.sst",
+            text,
+        ])
+        .arg(self.0.join(self.database()?));
+        let found =
+            String::from_utf8(grep.env("LC_ALL", "C").stdin(Stdio::null()).output().await?.stdout)?;
         for line in found.lines() {
             let mut parts = line.rsplitn(3, ':').skip(1);
             let (offset, file) = parts.next().zip(parts.next()).context("a line of grep")?;
@@ -89,13 +108,18 @@ impl DataDir {
     }
 
     fn database(&self) -> anyhow::Result<String> {
-        Ok(fs::read_to_string(self.0.join("CURRENT"))?.lines().next().context("CURRENT is empty")?.to_owned())
+        Ok(fs::read_to_string(self.0.join("CURRENT"))?
+            .lines()
+            .next()
+            .context("CURRENT is empty")?
+            .to_owned())
     }
 }
 
 /// Sorted. A running node deletes files at any time, so what can't be read is left out.
 fn children(dir: &Path) -> Vec<PathBuf> {
-    let mut children: Vec<_> = fs::read_dir(dir).into_iter().flatten().flatten().map(|child| child.path()).collect();
+    let mut children: Vec<_> =
+        fs::read_dir(dir).into_iter().flatten().flatten().map(|child| child.path()).collect();
     children.sort();
     children
 }
@@ -109,8 +133,13 @@ fn bytes(path: &Path) -> u64 {
 }
 
 async fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let output = Command::new("cp").arg("-a").args([from, to]).stdin(Stdio::null()).output().await?;
-    anyhow::ensure!(output.status.success(), "cp: {}", String::from_utf8_lossy(&output.stderr).trim());
+    let output =
+        Command::new("cp").arg("-a").args([from, to]).stdin(Stdio::null()).output().await?;
+    anyhow::ensure!(
+        output.status.success(),
+        "cp: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     // An image that was put back is on the disk, also after a power cut.
     Ok(rustix::fs::syncfs(File::open(to)?)?)
 }

@@ -28,20 +28,31 @@ impl Peaks {
         ] {
             let mib = bytes >> 20;
             *peak = mib.max(*peak);
-            anyhow::ensure!(mib <= limit, "{} uses {mib} MiB of {what}; the limit is {limit}", node.name);
+            anyhow::ensure!(
+                mib <= limit,
+                "{} uses {mib} MiB of {what}; the limit is {limit}",
+                node.name
+            );
         }
         Ok(())
     }
 
     pub(super) fn text(&self) -> String {
-        format!("a node used at most {} MiB of memory, {} MiB of log, {} MiB of disk", self.memory, self.log, self.disk)
+        format!(
+            "a node used at most {} MiB of memory, {} MiB of log, {} MiB of disk",
+            self.memory, self.log, self.disk
+        )
     }
 }
 
 /// Fails while a node still holds what only a fault needed.
 pub(super) fn check_at_rest(node: &Node) -> anyhow::Result<()> {
     let (log, copies) = (node.files.log_bytes() >> 20, node.files.copies());
-    anyhow::ensure!(log <= LOG_AT_REST_MIB_MAX, "{} keeps {log} MiB of log; the limit is {LOG_AT_REST_MIB_MAX}", node.name);
+    anyhow::ensure!(
+        log <= LOG_AT_REST_MIB_MAX,
+        "{} keeps {log} MiB of log; the limit is {LOG_AT_REST_MIB_MAX}",
+        node.name
+    );
     anyhow::ensure!(copies.is_empty(), "{} keeps the files of copies: {copies:?}", node.name);
     Ok(())
 }

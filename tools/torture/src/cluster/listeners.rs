@@ -32,14 +32,23 @@ impl Listeners {
     pub(super) async fn check(&mut self, ops: &[Op], contents: &Contents) -> anyhow::Result<()> {
         for (number, listener) in (1..).zip(&self.listeners) {
             let differences = listener.compare(contents).await;
-            anyhow::ensure!(differences.is_empty(), "the listener at node-{number} differs from the store: {:?}", differences.first());
+            anyhow::ensure!(
+                differences.is_empty(),
+                "the listener at node-{number} differs from the store: {:?}",
+                differences.first()
+            );
         }
         let streams = eventually("the listeners agree", async || {
             let streams: Vec<_> = self.listeners.iter().map(Listener::stream).collect();
             check_streams(&streams, ops).map(|()| streams)
         });
         let streams = streams.await?;
-        let last = streams.iter().filter_map(|stream| stream.puts.last()).map(|put| put.revision).max().unwrap_or(0);
+        let last = streams
+            .iter()
+            .filter_map(|stream| stream.puts.last())
+            .map(|put| put.revision)
+            .max()
+            .unwrap_or(0);
         self.listeners.iter().for_each(|listener| listener.forget(last));
         self.puts += streams.iter().map(|stream| stream.puts.len()).sum::<usize>();
         Ok(())
@@ -47,31 +56,61 @@ impl Listeners {
 
     pub(super) fn text(&self) -> String {
         let resyncs: u64 = self.listeners.iter().map(Listener::resyncs).sum();
-        format!("{} listeners agreed on {} puts, and got 410 {resyncs} times", self.listeners.len(), self.puts)
+        format!(
+            "{} listeners agreed on {} puts, and got 410 {resyncs} times",
+            self.listeners.len(),
+            self.puts
+        )
     }
 }
 
 fn check_streams(streams: &[Stream], ops: &[Op]) -> anyhow::Result<()> {
-    let refused: BTreeSet<u64> = ops.iter().filter(|op| matches!(op.answer, Answer::NotApplied)).map(|op| op.id).collect();
-    let longest = streams.iter().map(|stream| stream.puts.as_slice()).max_by_key(|puts| puts.len()).unwrap_or_default();
+    let refused: BTreeSet<u64> =
+        ops.iter().filter(|op| matches!(op.answer, Answer::NotApplied)).map(|op| op.id).collect();
+    let longest = streams
+        .iter()
+        .map(|stream| stream.puts.as_slice())
+        .max_by_key(|puts| puts.len())
+        .unwrap_or_default();
     for (number, Stream { puts, follows_a_gap }) in (1..).zip(streams) {
-        let received: BTreeSet<_> = puts.iter().map(|put| (put.revision, put.key.as_str())).collect();
-        let first = if *follows_a_gap { puts.first().map_or(u64::MAX, |put| put.revision) } else { 0 };
-        let missed = ops.iter().flat_map(acknowledged_puts).find(|put| put.0 >= first && !received.contains(put));
-        anyhow::ensure!(missed.is_none(), "the listener at node-{number} missed {missed:?} without a 410");
+        let received: BTreeSet<_> =
+            puts.iter().map(|put| (put.revision, put.key.as_str())).collect();
+        let first =
+            if *follows_a_gap { puts.first().map_or(u64::MAX, |put| put.revision) } else { 0 };
+        let missed = ops
+            .iter()
+            .flat_map(acknowledged_puts)
+            .find(|put| put.0 >= first && !received.contains(put));
+        anyhow::ensure!(
+            missed.is_none(),
+            "the listener at node-{number} missed {missed:?} without a 410"
+        );
         let is_ordered = received.len() == puts.len() && puts.is_sorted_by_key(|put| put.revision);
-        anyhow::ensure!(is_ordered, "the listener at node-{number} received puts twice, or out of order");
+        anyhow::ensure!(
+            is_ordered,
+            "the listener at node-{number} received puts twice, or out of order"
+        );
         let phantom = puts.iter().find(|put| put.op.is_none_or(|op| refused.contains(&op)));
-        anyhow::ensure!(phantom.is_none(), "the listener at node-{number} received {phantom:?}, which was not applied");
+        anyhow::ensure!(
+            phantom.is_none(),
+            "the listener at node-{number} received {phantom:?}, which was not applied"
+        );
         let agrees = if *follows_a_gap { longest.ends_with(puts) } else { longest == puts };
-        anyhow::ensure!(agrees, "the listener at node-{number} received other puts than another one: {} and {}", puts.len(), longest.len());
+        anyhow::ensure!(
+            agrees,
+            "the listener at node-{number} received other puts than another one: {} and {}",
+            puts.len(),
+            longest.len()
+        );
     }
     Ok(())
 }
 
 fn acknowledged_puts(op: &Op) -> impl Iterator<Item = (u64, &str)> {
     op.writes.iter().filter_map(|write| match (op.answer, write.change) {
-        (Answer::Applied { revision: Some(revision), .. }, Change::Put { .. }) => Some((revision, write.key.as_str())),
+        (Answer::Applied { revision: Some(revision), .. }, Change::Put { .. }) => {
+            Some((revision, write.key.as_str()))
+        }
         _ => None,
     })
 }
@@ -86,7 +125,12 @@ mod tests {
     fn check(streams: &[(&[u64], bool)]) -> String {
         let journal = Journal::default();
         for id in 1..=4 {
-            let ticket = journal.begin(None, vec![Write { key: "k".into(), change: Change::Put { length: 1, ttl: None } }], None, None);
+            let ticket = journal.begin(
+                None,
+                vec![Write { key: "k".into(), change: Change::Put { length: 1, ttl: None } }],
+                None,
+                None,
+            );
             match id {
                 1 | 2 => journal.applied(ticket, Some(id)),
                 3 => {}
@@ -94,9 +138,14 @@ mod tests {
             }
         }
         let put = |id: &u64| Put { revision: *id, key: "k".into(), op: Some(*id) };
-        let streams: Vec<_> =
-            streams.iter().map(|(ids, gap)| Stream { puts: ids.iter().map(put).collect(), follows_a_gap: *gap }).collect();
-        check_streams(&streams, &journal.take()).err().map(|error| error.to_string()).unwrap_or_default()
+        let streams: Vec<_> = streams
+            .iter()
+            .map(|(ids, gap)| Stream { puts: ids.iter().map(put).collect(), follows_a_gap: *gap })
+            .collect();
+        check_streams(&streams, &journal.take())
+            .err()
+            .map(|error| error.to_string())
+            .unwrap_or_default()
     }
 
     #[test]

@@ -57,24 +57,38 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(setup: &Setup, options: &Options, summary: &mut Summary) {
-    let mut deployment =
-        match Deployment::start(setup, options.nodes, ("KVSTORE_ELECTION_TIMEOUT_MS", &options.election_timeout_ms.to_string())).await {
-            Ok(Ok(deployment)) => deployment,
-            Ok(Err(why)) => return summary.add("cluster", not_run(why)),
-            Err(error) => return summary.add("cluster", Err(error)),
-        };
+    let mut deployment = match Deployment::start(
+        setup,
+        options.nodes,
+        ("KVSTORE_ELECTION_TIMEOUT_MS", &options.election_timeout_ms.to_string()),
+    )
+    .await
+    {
+        Ok(Ok(deployment)) => deployment,
+        Ok(Err(why)) => return summary.add("cluster", not_run(why)),
+        Err(error) => return summary.add("cluster", Err(error)),
+    };
     let pace = Pace(options.rate);
     if options.failovers > 0 {
-        summary.add("leader killed", failovers::run(&mut deployment, options.failovers, End::Killed, pace).await);
+        summary.add(
+            "leader killed",
+            failovers::run(&mut deployment, options.failovers, End::Killed, pace).await,
+        );
     }
     if options.handovers > 0 {
-        summary.add("leader stopped", failovers::run(&mut deployment, options.handovers, End::Stopped, pace).await);
+        summary.add(
+            "leader stopped",
+            failovers::run(&mut deployment, options.handovers, End::Stopped, pace).await,
+        );
     }
     if options.rounds > 0 && !summary.has_failed() {
         let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
         say(&format!("cluster: --nodes {} --seed {seed} --rate {}", options.nodes, options.rate));
         let played = async {
-            Ok(Run::new(deployment, pace, setup.scratch.clone()).await?.play(plan::steps(seed, &options.faults), options.rounds).await)
+            Ok(Run::new(deployment, pace, setup.scratch.clone())
+                .await?
+                .play(plan::steps(seed, &options.faults), options.rounds)
+                .await)
         };
         summary.add("cluster", played.await);
     }

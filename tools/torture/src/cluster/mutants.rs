@@ -69,7 +69,9 @@ const MUTANTS: [Mutant; 20] = [
 
 pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<Report> {
     let (mut missed, mut caught) = (Vec::new(), Vec::new());
-    let is_wanted = |mutant: &&Mutant| options.mutants.is_empty() || options.mutants.iter().any(|name| name == mutant.name);
+    let is_wanted = |mutant: &&Mutant| {
+        options.mutants.is_empty() || options.mutants.iter().any(|name| name == mutant.name)
+    };
     for Mutant { name, faults, symptom } in MUTANTS.iter().filter(is_wanted) {
         let began = Instant::now();
         let setup = Setup { binary: setup.binary.clone(), scratch: setup.scratch.join(name) };
@@ -79,7 +81,9 @@ pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<Repo
             Err(why) => return not_run(why),
         };
         let run = Run::new(deployment, Pace(options.rate), setup.scratch.clone()).await?;
-        let Report::Broken(findings) = run.play(plan::steps(options.seed, faults), options.rounds).await else {
+        let Report::Broken(findings) =
+            run.play(plan::steps(options.seed, faults), options.rounds).await
+        else {
             missed.push(format!("{name} was not caught in {} rounds", options.rounds));
             continue;
         };

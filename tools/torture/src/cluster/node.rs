@@ -57,7 +57,12 @@ pub(super) struct WallClock(PathBuf);
 
 impl Node {
     /// A node that does not run yet, with one additional environment variable. The inner error is the reason why this machine can't have one.
-    pub(super) fn new(setup: &Setup, shim: &Shim, number: u8, variable: (&'static str, &str)) -> anyhow::Result<Result<Self, String>> {
+    pub(super) fn new(
+        setup: &Setup,
+        shim: &Shim,
+        number: u8,
+        variable: (&'static str, &str),
+    ) -> anyhow::Result<Result<Self, String>> {
         let name = format!("node-{number}");
         let disk = match Disk::mounted(&setup.scratch, &name, DISK_MIB)? {
             Ok(disk) => disk,
@@ -80,7 +85,8 @@ impl Node {
         Ok(Ok(Self {
             server: None,
             client: Client::new(&launch.url(), None)?.with_retries(Retries::KeyedWrites),
-            probe: Client::with_timeout(&launch.url(), None, PROBE_MAX)?.with_retries(Retries::KeyedWrites),
+            probe: Client::with_timeout(&launch.url(), None, PROBE_MAX)?
+                .with_retries(Retries::KeyedWrites),
             links: Arc::new(Proxy::start(launch.port())?),
             source,
             syncs: Syncs(trigger),
@@ -109,10 +115,16 @@ impl Node {
     /// Starts the server with this `REPLICA_NODES`, and waits until it listens.
     pub(super) async fn start(&mut self, nodes: &str) -> anyhow::Result<()> {
         if let Ok(log) = std::fs::read(&self.log) {
-            std::fs::File::options().create(true).append(true).open(&self.earlier_log)?.write_all(&log)?;
+            std::fs::File::options()
+                .create(true)
+                .append(true)
+                .open(&self.earlier_log)?
+                .write_all(&log)?;
         }
         self.launch.environment.insert("REPLICA_NODES", nodes.into());
-        self.server = Some(Server::start(&self.launch).await.with_context(|| format!("starting {}", self.name))?);
+        self.server = Some(
+            Server::start(&self.launch).await.with_context(|| format!("starting {}", self.name))?,
+        );
         Ok(())
     }
 
@@ -133,7 +145,13 @@ impl Node {
 
     /// SIGTERM, which must be an orderly end.
     pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
-        let status = self.server.take().context("the node does not run")?.stop().await.with_context(|| self.name.clone())?;
+        let status = self
+            .server
+            .take()
+            .context("the node does not run")?
+            .stop()
+            .await
+            .with_context(|| self.name.clone())?;
         anyhow::ensure!(status.success(), "{} ended with {status} on SIGTERM", self.name);
         Ok(())
     }
@@ -145,7 +163,12 @@ impl Node {
     }
 
     pub(super) fn check_running(&mut self) -> anyhow::Result<()> {
-        self.server.as_mut().context("it was not started")?.process.check_running().with_context(|| self.name.clone())
+        self.server
+            .as_mut()
+            .context("it was not started")?
+            .process
+            .check_running()
+            .with_context(|| self.name.clone())
     }
 
     /// Fails unless it answers a linearizable read. It has then applied all that was acknowledged before.
@@ -159,13 +182,25 @@ impl Node {
     }
 
     pub(super) fn times_logged(&self, text: &str) -> usize {
-        [&self.earlier_log, &self.log].into_iter().flat_map(std::fs::read_to_string).map(|log| log.matches(text).count()).sum()
+        [&self.earlier_log, &self.log]
+            .into_iter()
+            .flat_map(std::fs::read_to_string)
+            .map(|log| log.matches(text).count())
+            .sum()
     }
 
     /// The peak of the resident memory of the running process, without mapped files such as its code.
     pub(super) fn memory_peak_bytes(&self) -> Option<u64> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.server.as_ref()?.process.pid())).ok()?;
-        let kib = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok());
+        let status = std::fs::read_to_string(format!(
+            "/proc/{}/status",
+            self.server.as_ref()?.process.pid()
+        ))
+        .ok()?;
+        let kib = |name: &str| {
+            status.lines().find_map(|line| {
+                line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok()
+            })
+        };
         Some(kib("VmHWM:")?.saturating_sub(kib("RssFile:")?) << 10)
     }
 }

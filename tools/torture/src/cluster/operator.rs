@@ -35,11 +35,23 @@ pub(super) fn command(at: &Node, arguments: &[&str]) -> Command {
 
 /// Fails with the output of a command, unless it exits with 0.
 pub(super) async fn run(mut command: Command) -> anyhow::Result<()> {
-    let words: Vec<_> = command.as_std().get_args().map(|word| word.to_string_lossy().into_owned()).collect();
-    let output = tokio::time::timeout(PATIENCE * 2, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    let words: Vec<_> =
+        command.as_std().get_args().map(|word| word.to_string_lossy().into_owned()).collect();
+    let output = tokio::time::timeout(
+        PATIENCE * 2,
+        command.stdin(Stdio::null()).kill_on_drop(true).output(),
+    )
+    .await;
     let output = output.with_context(|| format!("`{}` does not end", words.join(" ")))??;
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim().replace('\n', " | ");
-    anyhow::ensure!(output.status.success(), "`{}` ended with {}: {said}", words.join(" "), output.status);
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+        .trim()
+        .replace('\n', " | ");
+    anyhow::ensure!(
+        output.status.success(),
+        "`{}` ended with {}: {said}",
+        words.join(" "),
+        output.status
+    );
     Ok(())
 }
 
@@ -57,20 +69,32 @@ pub(super) async fn id_of(deployment: &Deployment, index: usize) -> anyhow::Resu
     let node = deployment.node(index)?;
     eventually("the id of a member", async || {
         let members = node.probe.members().await?;
-        members.into_iter().find(|member| member.url == node.url()).map(|member| member.id).context("it is not listed")
+        members
+            .into_iter()
+            .find(|member| member.url == node.url())
+            .map(|member| member.id)
+            .context("it is not listed")
     })
     .await
 }
 
 /// Gives a member an empty disk and starts it. Returns the change that takes it in again.
-pub(super) async fn lose_disk(deployment: &mut Deployment, index: usize, lost: String) -> anyhow::Result<Change> {
+pub(super) async fn lose_disk(
+    deployment: &mut Deployment,
+    index: usize,
+    lost: String,
+) -> anyhow::Result<Change> {
     deployment.node_mut(index)?.wipe().await?;
     deployment.start_node(index).await?;
     Ok(Change::Replace { lost, url: deployment.node(index)?.url() })
 }
 
 /// Empties a member and replaces it by itself: the cure for a node that was refused or damaged.
-pub(super) async fn replace(deployment: &mut Deployment, index: usize, lost: String) -> anyhow::Result<()> {
+pub(super) async fn replace(
+    deployment: &mut Deployment,
+    index: usize,
+    lost: String,
+) -> anyhow::Result<()> {
     let change = lose_disk(deployment, index, lost).await?;
     change.complete(deployment, (index + 1) % deployment.count()).await?;
     deployment.until_serving(index).await
@@ -108,14 +132,18 @@ impl Change {
                 node.check_serving().await?;
             }
             let members = node.probe.members().await?;
-            anyhow::ensure!(self.is_done(&members), "the command succeeded, and the members are {members:?}");
+            anyhow::ensure!(
+                self.is_done(&members),
+                "the command succeeded, and the members are {members:?}"
+            );
             Ok(())
         })
         .await
     }
 
     fn is_done(&self, members: &[ClusterMember]) -> bool {
-        let votes = |url: &str| members.iter().any(|member| member.url == url && member.role != "learner");
+        let votes =
+            |url: &str| members.iter().any(|member| member.url == url && member.role != "learner");
         let is_gone = |id: &str| members.iter().all(|member| member.id != id);
         match self {
             Self::Add { url } => votes(url),

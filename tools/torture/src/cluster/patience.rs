@@ -11,12 +11,17 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Repeats an attempt until it succeeds. The error has `expected` and the failure of the last attempt.
-pub(super) async fn eventually<T>(expected: &str, mut attempt: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub(super) async fn eventually<T>(
+    expected: &str,
+    mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         match attempt().await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
-            result => return result.with_context(|| format!("not within {PATIENCE:?}: {expected}")),
+            result => {
+                return result.with_context(|| format!("not within {PATIENCE:?}: {expected}"));
+            }
         }
     }
 }

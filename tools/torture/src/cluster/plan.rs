@@ -43,13 +43,20 @@ pub(super) struct Draw {
 pub(super) fn steps(seed: u64, named: &[Fault]) -> impl Iterator<Item = Step> + use<> {
     let mut random = StdRng::seed_from_u64(seed);
     let (all, overlaps) = (Fault::value_variants().iter().copied(), named.is_empty());
-    let mut deck = if overlaps { all.clone().chain(all.filter(|fault| !fault.is_heavy())).collect() } else { named.to_vec() };
+    let mut deck = if overlaps {
+        all.clone().chain(all.filter(|fault| !fault.is_heavy())).collect()
+    } else {
+        named.to_vec()
+    };
     let deal = move || {
         deck.shuffle(&mut random);
         let step = |fault: &Fault| {
             let has_second = overlaps && !fault.comes_alone() && random.random_bool(OVERLAPPED);
             let second = Fault::SECOND.choose(&mut random).filter(|_| has_second);
-            Step { first: Draw::new(*fault, &mut random), second: second.map(|second| Draw::new(*second, &mut random)) }
+            Step {
+                first: Draw::new(*fault, &mut random),
+                second: second.map(|second| Draw::new(*second, &mut random)),
+            }
         };
         deck.iter().map(step).collect::<Vec<_>>()
     };
@@ -58,7 +65,8 @@ pub(super) fn steps(seed: u64, named: &[Fault]) -> impl Iterator<Item = Step> + 
 
 impl Draw {
     fn new(fault: Fault, random: &mut StdRng) -> Self {
-        let [length, delay] = [LENGTH_MS, DELAY_MS].map(|range| Duration::from_millis(random.random_range(range)));
+        let [length, delay] =
+            [LENGTH_MS, DELAY_MS].map(|range| Duration::from_millis(random.random_range(range)));
         Self { fault, length, delay, coin: random.random(), pick: random.random_range(0..1 << 30) }
     }
 
@@ -114,6 +122,10 @@ mod tests {
 
     #[test]
     fn named_faults_come_alone() {
-        assert!(plan(7, &[Fault::DiskFull]).iter().all(|step| step.first.fault == Fault::DiskFull && step.second.is_none()));
+        assert!(
+            plan(7, &[Fault::DiskFull])
+                .iter()
+                .all(|step| step.first.fault == Fault::DiskFull && step.second.is_none())
+        );
     }
 }

@@ -48,12 +48,30 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) async fn new(deployment: Deployment, pace: Pace, scratch: PathBuf) -> anyhow::Result<Self> {
+    pub(super) async fn new(
+        deployment: Deployment,
+        pace: Pace,
+        scratch: PathBuf,
+    ) -> anyhow::Result<Self> {
         let clients = deployment.clients();
-        eventually("an empty store", async || observe::clear(clients.first().context("no nodes")?).await).await?;
-        let (listeners, rounds) = (Listeners::start(&clients).await?, Rounds::with_shape(pace.load()));
+        eventually("an empty store", async || {
+            observe::clear(clients.first().context("no nodes")?).await
+        })
+        .await?;
+        let (listeners, rounds) =
+            (Listeners::start(&clients).await?, Rounds::with_shape(pace.load()));
         let (histories, transactions, injected) = Default::default();
-        Ok(Self { deployment, pace, scratch, rounds, listeners, histories, transactions, injected, overlapped: 0 })
+        Ok(Self {
+            deployment,
+            pace,
+            scratch,
+            rounds,
+            listeners,
+            histories,
+            transactions,
+            injected,
+            overlapped: 0,
+        })
     }
 
     /// Runs so many rounds, up to the first that finds something.
@@ -62,20 +80,37 @@ impl Run {
         for round in 1..=count {
             let steps: Vec<_> = plan.by_ref().take(STEPS_PER_ROUND).collect();
             let names = steps.iter().map(Step::to_string).collect::<Vec<_>>().join(", then ");
-            say(&format!("{} round {round} of {count}: {names}", jiff::Timestamp::now().strftime("%T")));
+            say(&format!(
+                "{} round {round} of {count}: {names}",
+                jiff::Timestamp::now().strftime("%T")
+            ));
             if let Err(error) = self.round(round, &steps).await {
                 self.rounds.faults.push(format!("{error:#}"));
             }
             if !self.rounds.faults.is_empty() {
-                return Report::Broken(self.rounds.faults.iter().map(|fault| format!("round {round} ({names}): {fault}")).collect());
+                return Report::Broken(
+                    self.rounds
+                        .faults
+                        .iter()
+                        .map(|fault| format!("round {round} ({names}): {fault}"))
+                        .collect(),
+                );
             }
         }
-        self.rounds.faults.extend(self.deployment.stop().await.err().map(|error| format!("{error:#}")));
-        let (amid, has_load) = (self.histories.during_faults, self.injected.keys().any(|fault| !fault.needs_quiet()));
+        self.rounds
+            .faults
+            .extend(self.deployment.stop().await.err().map(|error| format!("{error:#}")));
+        let (amid, has_load) =
+            (self.histories.during_faults, self.injected.keys().any(|fault| !fault.needs_quiet()));
         if has_load && amid < DURING_FAULTS_MIN {
-            self.rounds.faults.push(format!("only {amid} operations succeeded amid faults; {DURING_FAULTS_MIN} are needed"));
+            self.rounds.faults.push(format!(
+                "only {amid} operations succeeded amid faults; {DURING_FAULTS_MIN} are needed"
+            ));
         }
-        Report::of(self.rounds.faults.clone(), format!("{count} rounds in {} s; {}", began.elapsed().as_secs(), self.text()))
+        Report::of(
+            self.rounds.faults.clone(),
+            format!("{count} rounds in {} s; {}", began.elapsed().as_secs(), self.text()),
+        )
     }
 
     async fn round(&mut self, round: u32, steps: &[Step]) -> anyhow::Result<()> {
@@ -90,9 +125,14 @@ impl Run {
         let contents = eventually("the nodes agree", async || self.common_contents().await).await?;
         self.listeners.check(&ops, &contents).await?;
         for node in self.deployment.members() {
-            anyhow::ensure!(!node.has_logged("was decided on another state"), "{} met a misplaced entry", node.name);
+            anyhow::ensure!(
+                !node.has_logged("was decided on another state"),
+                "{} met a misplaced entry",
+                node.name
+            );
             anyhow::ensure!(!node.has_logged("panicked"), "{} panicked", node.name);
-            eventually("a node at rest is within its limits", async || limits::check_at_rest(node)).await?;
+            eventually("a node at rest is within its limits", async || limits::check_at_rest(node))
+                .await?;
         }
         Ok(())
     }
@@ -101,7 +141,8 @@ impl Run {
     async fn load(&mut self, round: u32, steps: &[Step]) -> anyhow::Result<Vec<Op>> {
         let clients = self.deployment.clients();
         let load = self.rounds.load(&clients);
-        let recording = Recording::start(self.pace.histories(histories::plan(clients.clone(), round)?));
+        let recording =
+            Recording::start(self.pace.histories(histories::plan(clients.clone(), round)?));
         let transactions = Transactions::start(&clients, self.pace.transactions())?;
         let mut spans = Vec::new();
         for step in steps.iter().filter(|step| !step.first.fault.needs_quiet()) {
@@ -113,13 +154,25 @@ impl Run {
         Rounds::until_all_kinds_since(&load, &load.shared.counts.copy(), PATIENCE).await?;
         eventually("meaningful histories", async || {
             let (answered, commits) = (recording.answered(), transactions.counts().commits);
-            anyhow::ensure!(answered >= COVERAGE_MIN.successes && commits >= COMMITS_MIN, "{answered} answers, {commits} commits");
+            anyhow::ensure!(
+                answered >= COVERAGE_MIN.successes && commits >= COMMITS_MIN,
+                "{answered} answers, {commits} commits"
+            );
             Ok(())
         })
         .await?;
         let mut anomalies = Vec::new();
-        let (ops, record, counts) = tokio::join!(self.rounds.drained(load), recording.end(), transactions.judge(&mut anomalies));
-        self.histories.add(record.judge(&spans, COVERAGE_MIN, &self.scratch.join(format!("cluster-{round}.txt")), &mut self.rounds.faults));
+        let (ops, record, counts) = tokio::join!(
+            self.rounds.drained(load),
+            recording.end(),
+            transactions.judge(&mut anomalies)
+        );
+        self.histories.add(record.judge(
+            &spans,
+            COVERAGE_MIN,
+            &self.scratch.join(format!("cluster-{round}.txt")),
+            &mut self.rounds.faults,
+        ));
         self.rounds.faults.append(&mut anomalies);
         self.transactions.snapshots += counts.snapshots;
         self.transactions.commits += counts.commits;
@@ -138,7 +191,9 @@ impl Run {
         for draw in std::iter::once(step.first).chain(step.second) {
             *self.injected.entry(draw.fault).or_default() += 1;
         }
-        self.until_whole(step.first.node(self.deployment.count())).await.with_context(|| format!("after {step}"))
+        self.until_whole(step.first.node(self.deployment.count()))
+            .await
+            .with_context(|| format!("after {step}"))
     }
 
     async fn until_whole(&mut self, asked: usize) -> anyhow::Result<()> {
@@ -151,7 +206,10 @@ impl Run {
         eventually("all members are sound", async || {
             let members = node.probe.members().await?;
             let voters = members.iter().filter(|member| member.role != "learner").count();
-            anyhow::ensure!(voters == members.len() && voters == deployment.count(), "the members are {members:?}");
+            anyhow::ensure!(
+                voters == members.len() && voters == deployment.count(),
+                "the members are {members:?}"
+            );
             operator::check_status(node).await
         })
         .await
@@ -162,7 +220,13 @@ impl Run {
         let mut last: Option<Contents> = None;
         for node in self.deployment.members() {
             let contents = observe::scan(&node.client).await?.contents;
-            let lasting = |contents: &Contents| contents.clone().into_iter().filter(|(_, entry)| !entry.expires).collect::<Contents>();
+            let lasting = |contents: &Contents| {
+                contents
+                    .clone()
+                    .into_iter()
+                    .filter(|(_, entry)| !entry.expires)
+                    .collect::<Contents>()
+            };
             let agrees = last.as_ref().is_none_or(|last| lasting(last) == lasting(&contents));
             anyhow::ensure!(agrees, "{} holds other entries than the node before it", node.name);
             last = Some(contents);
@@ -171,12 +235,19 @@ impl Run {
     }
 
     fn text(&self) -> String {
-        let injected: Vec<_> = self.injected.iter().map(|(fault, times)| format!("{fault} {times}")).collect();
+        let injected: Vec<_> =
+            self.injected.iter().map(|(fault, times)| format!("{fault} {times}")).collect();
         let outage = |(fault, times): (&Fault, &Vec<Duration>)| {
             let mut times = times.clone();
             times.sort_unstable();
-            let (median, longest) = (times.get(times.len() / 2).copied().unwrap_or_default(), times.last().copied().unwrap_or_default());
-            format!("{fault}: writes again after {median:.2?} in the median of {}, {longest:.2?} at most", times.len())
+            let (median, longest) = (
+                times.get(times.len() / 2).copied().unwrap_or_default(),
+                times.last().copied().unwrap_or_default(),
+            );
+            format!(
+                "{fault}: writes again after {median:.2?} in the median of {}, {longest:.2?} at most",
+                times.len()
+            )
         };
         let TransactionCounts { snapshots, commits } = self.transactions;
         let parts = [
@@ -187,6 +258,10 @@ impl Run {
             self.listeners.text(),
             self.deployment.peaks.text(),
         ];
-        parts.into_iter().chain(self.deployment.outages.iter().map(outage)).collect::<Vec<_>>().join("; ")
+        parts
+            .into_iter()
+            .chain(self.deployment.outages.iter().map(outage))
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 }

@@ -23,7 +23,8 @@ pub(super) struct Figures {
 impl Figures {
     /// What must have happened and did not.
     pub(super) fn missing(&self) -> Vec<String> {
-        let puts = [Kind::Put, Kind::Overwrite, Kind::Large, Kind::Expiring, Kind::Batch].map(|kind| self.acknowledged.of(kind));
+        let puts = [Kind::Put, Kind::Overwrite, Kind::Large, Kind::Expiring, Kind::Batch]
+            .map(|kind| self.acknowledged.of(kind));
         let happened = [
             (puts.iter().sum(), "put was acknowledged"),
             (self.acknowledged.of(Kind::Delete), "delete was acknowledged"),
@@ -31,7 +32,11 @@ impl Figures {
             (self.refused, "write was refused"),
             (self.refusals_told, "refusal was told by health"),
         ];
-        happened.iter().filter(|(count, _)| *count == 0).map(|(_, what)| format!("no {what} on a full disk")).collect()
+        happened
+            .iter()
+            .filter(|(count, _)| *count == 0)
+            .map(|(_, what)| format!("no {what} on a full disk"))
+            .collect()
     }
 
     pub(super) fn text(&self) -> String {

@@ -32,11 +32,14 @@ pub(super) async fn watch(client: &Client, time: Duration) -> anyhow::Result<See
     let mut wrong_since = None;
     while Instant::now() < until {
         let accepts = accepts_writes(client).await?;
-        let is_refused = request::put(client, KEY, "1".into()).await.is_err_and(|error| is_refusal(&error));
+        let is_refused =
+            request::put(client, KEY, "1".into()).await.is_err_and(|error| is_refusal(&error));
         if was_refused && is_refused && accepts {
             let since: Instant = *wrong_since.get_or_insert_with(Instant::now);
             if since.elapsed() > TOLD_MAX {
-                seen.fault = Some(format!("writes have been refused for {TOLD_MAX:?}, and health says that they are taken"));
+                seen.fault = Some(format!(
+                    "writes have been refused for {TOLD_MAX:?}, and health says that they are taken"
+                ));
             }
         } else {
             wrong_since = None;
@@ -59,6 +62,7 @@ fn is_refusal(error: &ClientError) -> bool {
 
 async fn accepts_writes(client: &Client) -> anyhow::Result<bool> {
     let health = client.health().await.context("asking for health on a full disk")?;
-    let said = health.document.pointer("/cluster/can_accept_writes").and_then(|said| said.as_bool());
+    let said =
+        health.document.pointer("/cluster/can_accept_writes").and_then(|said| said.as_bool());
     said.context("health does not say whether writes are taken")
 }

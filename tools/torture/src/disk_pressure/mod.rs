@@ -59,12 +59,18 @@ pub(crate) async fn run(setup: &Setup, rounds: u32) -> anyhow::Result<Report> {
         };
         let plan = Plan::of(round);
         let ended = store.round(round, plan, &mut figures).await;
-        let found = ended.err().map(|error| format!("{error:#}")).into_iter().chain(store.rounds.faults.drain(..));
+        let found = ended
+            .err()
+            .map(|error| format!("{error:#}"))
+            .into_iter()
+            .chain(store.rounds.faults.drain(..));
         let known = faults.len();
         faults.extend(found.map(|fault| format!("round {round}, {plan:?}: {fault}")));
         figures.rounds += 1;
         if faults.len() > known {
-            say(&format!("full disk under load: faults in round {round}; the next one has a new store"));
+            say(&format!(
+                "full disk under load: faults in round {round}; the next one has a new store"
+            ));
         } else if (round + 1) % ROUNDS_PER_STORE == 0 {
             store.disk.remove()?;
             say(&format!("full disk under load: {} of {rounds} rounds", round + 1));
@@ -94,15 +100,22 @@ impl Store {
         launch.data_dir = disk.path.join("data");
         // Little memory and a short history: tables are written, and log files deleted, while the disk is full. What the listener has not
         // read when a server ends must be there after the start: three files of the log.
-        launch.environment.extend([("KVSTORE_MEMORY_MB", "64".into()), ("KVSTORE_CHANGES_KEPT_MB", "192".into())]);
+        launch.environment.extend([
+            ("KVSTORE_MEMORY_MB", "64".into()),
+            ("KVSTORE_CHANGES_KEPT_MB", "192".into()),
+        ]);
         Ok(Ok(Store { launch, rounds: Rounds::default(), filler: Filler::on(&disk.path)?, disk }))
     }
 
     async fn round(&mut self, round: u32, plan: Plan, figures: &mut Figures) -> anyhow::Result<()> {
-        self.launch.environment.insert("KVSTORE_FREE_SPACE_FLOOR_MB", plan.floor_mib.to_string().into());
+        self.launch
+            .environment
+            .insert("KVSTORE_FREE_SPACE_FLOOR_MB", plan.floor_mib.to_string().into());
         let mut server = self.start().await.context("a start with room")?;
         let mut load = self.rounds.load(std::slice::from_ref(&server.client));
-        Rounds::until_all_kinds(&load, random(LOAD_MS)).await.context("before the disk was full")?;
+        Rounds::until_all_kinds(&load, random(LOAD_MS))
+            .await
+            .context("before the disk was full")?;
         self.filler.take(plan.left).await?;
         self.stay_full(&mut server, &load, figures).await?;
         if plan.starts_full {
@@ -115,7 +128,9 @@ impl Store {
         }
         self.filler.give_back().await?;
         let (before, since) = (load.shared.counts.copy(), Instant::now());
-        Rounds::until_all_kinds_since(&load, &before, RETURN_MAX).await.context("with room again")?;
+        Rounds::until_all_kinds_since(&load, &before, RETURN_MAX)
+            .await
+            .context("with room again")?;
         figures.slowest_return = figures.slowest_return.max(since.elapsed());
         tokio::time::sleep(random(LOAD_MS)).await;
         let ops = self.end(server, load, plan.ending, figures).await?;
@@ -133,7 +148,12 @@ impl Store {
     }
 
     /// Lets the load go on while the disk is full, and counts what succeeds.
-    async fn stay_full(&mut self, server: &mut Server, load: &Load, figures: &mut Figures) -> anyhow::Result<()> {
+    async fn stay_full(
+        &mut self,
+        server: &mut Server,
+        load: &Load,
+        figures: &mut Figures,
+    ) -> anyhow::Result<()> {
         let (before, expired) = (load.shared.counts.copy(), self.rounds.expired());
         let seen = health::watch(&server.client, random(FULL_MS)).await;
         if seen.is_err() {
@@ -150,7 +170,13 @@ impl Store {
     }
 
     /// Ends the server and the load, and returns its requests.
-    async fn end(&mut self, mut server: Server, load: Load, ending: Ending, figures: &mut Figures) -> anyhow::Result<Vec<Op>> {
+    async fn end(
+        &mut self,
+        mut server: Server,
+        load: Load,
+        ending: Ending,
+        figures: &mut Figures,
+    ) -> anyhow::Result<Vec<Op>> {
         server.process.check_running().context("the server exited by itself")?;
         self.rounds.pause_listener().await;
         let failures = load.shared.failures.lock().clone();
@@ -170,7 +196,8 @@ impl Store {
             self.disk.unmount()?;
             self.disk.mount()?;
         }
-        figures.refused += failures.iter().filter(|(_, status)| health::refuses(*status)).count() as u64;
+        figures.refused +=
+            failures.iter().filter(|(_, status)| health::refuses(*status)).count() as u64;
         self.rounds.faults.extend(open_outcomes(&failures, &ops));
         Ok(ops)
     }
@@ -181,6 +208,7 @@ fn open_outcomes(failures: &[(u64, u16)], ops: &[Op]) -> Vec<String> {
     // Of a request with an idempotency key, the client repeats the attempts that fail, and the journal keeps it as unknown.
     let open = |op: &&Op| matches!(op.answer, Answer::Unknown) && op.idempotency.is_none();
     let open: HashSet<u64> = ops.iter().filter(open).map(|op| op.id).collect();
-    let wrong = failures.iter().filter(|(op, status)| !health::refuses(*status) || open.contains(op));
+    let wrong =
+        failures.iter().filter(|(op, status)| !health::refuses(*status) || open.contains(op));
     wrong.map(|(op, status)| format!("operation {op} was answered {status} while the server ran, and not refused as not_applied")).collect()
 }

@@ -26,7 +26,8 @@ pub(super) const LEASE_SECONDS: u64 = 1;
 const LEASE_TTL_MIN: Duration = Duration::from_millis(LEASE_SECONDS * 1_000 - 50);
 
 /// The renewal interval, chosen so that some renewals are in flight when the lease expires.
-const RENEWED_AFTER_MS: std::ops::Range<u64> = LEASE_SECONDS * 1_000 - 10..LEASE_SECONDS * 1_000 + 2;
+const RENEWED_AFTER_MS: std::ops::Range<u64> =
+    LEASE_SECONDS * 1_000 - 10..LEASE_SECONDS * 1_000 + 2;
 
 /// The minimum back-off after a failure, so that a restarted server is not flooded.
 const AFTER_FAILURE: Duration = Duration::from_millis(10);
@@ -46,7 +47,9 @@ impl Chooser {
         let known = self.known.get(key).copied().flatten();
         let holds = known.map_or(Condition::Absent, Condition::Revision);
         if must_renew {
-            self.renewal = Some(Instant::now() + Duration::from_millis(self.random.random_range(RENEWED_AFTER_MS)));
+            self.renewal = Some(
+                Instant::now() + Duration::from_millis(self.random.random_range(RENEWED_AFTER_MS)),
+            );
             let ttl = u64::try_from(LEASE_TTL_MIN.as_nanos()).ok();
             return (key, Call::Put { value: value(), condition: Some(holds), ttl });
         }
@@ -73,7 +76,9 @@ impl Chooser {
             return;
         };
         match answer {
-            Answer::Found { revision, .. } | Answer::Stored { revision, .. } => *known = Some(revision),
+            Answer::Found { revision, .. } | Answer::Stored { revision, .. } => {
+                *known = Some(revision)
+            }
             Answer::Refused { current } => *known = current,
             Answer::Absent | Answer::Deleted => *known = None,
             Answer::Unknown | Answer::NotApplied | Answer::Held => {}
@@ -90,6 +95,10 @@ impl Chooser {
 
     pub(super) fn pause(&mut self, longest: Duration, answer: Answer) -> Duration {
         let pause = longest.mul_f64(self.random.random());
-        if matches!(answer, Answer::Unknown | Answer::NotApplied) { pause.max(AFTER_FAILURE) } else { pause }
+        if matches!(answer, Answer::Unknown | Answer::NotApplied) {
+            pause.max(AFTER_FAILURE)
+        } else {
+            pause
+        }
     }
 }

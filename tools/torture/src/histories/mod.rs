@@ -57,7 +57,12 @@ pub(crate) async fn run(setup: &Setup, histories: u32) -> anyhow::Result<Report>
         server = inject_faults(&launch, server).await?;
         let span = Span { from, to: recording.now() };
         let record = recording.end().await;
-        tally.add(record.judge(&[span], COVERAGE_MIN, &setup.scratch.join(format!("history-{history}.txt")), &mut faults));
+        tally.add(record.judge(
+            &[span],
+            COVERAGE_MIN,
+            &setup.scratch.join(format!("history-{history}.txt")),
+            &mut faults,
+        ));
         if !faults.is_empty() {
             break;
         }
@@ -76,7 +81,9 @@ pub(crate) async fn run(setup: &Setup, histories: u32) -> anyhow::Result<Report>
 /// A plan with new keys, which no other history uses, in this run or another one.
 pub(crate) fn plan(clients: Vec<Client>, history: u32) -> anyhow::Result<Plan> {
     let run: u32 = rand::random();
-    let keys = (0..KEYS).map(|key| Key::new(&format!("history-{run:08x}-{history}/key-{key}"))).collect::<Result<Vec<_>, _>>()?;
+    let keys = (0..KEYS)
+        .map(|key| Key::new(&format!("history-{run:08x}-{history}/key-{key}")))
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(Plan { clients, keys, tasks: TASKS, pause_max: PAUSE_MAX })
 }
 
@@ -115,14 +122,22 @@ async fn detect_split_brain(setup: &Setup, faults: &mut Vec<String>) -> anyhow::
     for name in ["apart-1", "apart-2"] {
         servers.push(Server::start(&setup.launch(name)?).await?);
     }
-    let recording = Recording::start(plan(servers.iter().map(|server| server.client.clone()).collect(), 0)?);
+    let recording =
+        Recording::start(plan(servers.iter().map(|server| server.client.clone()).collect(), 0)?);
     let deadline = Instant::now() + SPLIT_BRAIN_MAX;
     while recording.answered() < SPLIT_BRAIN_OPERATIONS {
-        anyhow::ensure!(Instant::now() < deadline, "two servers answered {} requests in {SPLIT_BRAIN_MAX:?}", recording.answered());
+        anyhow::ensure!(
+            Instant::now() < deadline,
+            "two servers answered {} requests in {SPLIT_BRAIN_MAX:?}",
+            recording.answered()
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     if linear::check(&recording.end().await.operations).is_empty() {
-        faults.push("the checker accepted a split brain (two separate stores): the checker is broken".to_owned());
+        faults.push(
+            "the checker accepted a split brain (two separate stores): the checker is broken"
+                .to_owned(),
+        );
     }
     for server in servers {
         server.stop().await?;

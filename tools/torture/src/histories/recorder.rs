@@ -48,7 +48,13 @@ impl Recording {
 
     /// The number of operations with a known outcome.
     pub(crate) fn answered(&self) -> usize {
-        self.shared.record.lock().operations.iter().filter(|operation| is_success(operation)).count()
+        self.shared
+            .record
+            .lock()
+            .operations
+            .iter()
+            .filter(|operation| is_success(operation))
+            .count()
     }
 
     /// Stops the tasks and returns the history. Operations without a response in time have an unknown outcome.
@@ -73,14 +79,23 @@ async fn send_until_the_end(shared: &Shared, client: u32) {
         let next_value = || shared.values.fetch_add(1, Ordering::Relaxed) + 1;
         let (key_index, call) = chooser.choose(next_value);
         let node = chooser.below(shared.plan.clients.len());
-        let (Some(node), Some(key)) = (shared.plan.clients.get(node), shared.plan.keys.get(key_index)) else {
+        let (Some(node), Some(key)) =
+            (shared.plan.clients.get(node), shared.plan.keys.get(key_index))
+        else {
             return;
         };
         // Record the operation before it is sent, so that it is in the history even if this task is aborted.
         let index = {
             let mut record = shared.record.lock();
             let (key, invoked) = (key.as_str().to_owned(), shared.now());
-            record.operations.push(Operation { client, key, call, answer: Answer::Unknown, invoked, returned: invoked });
+            record.operations.push(Operation {
+                client,
+                key,
+                call,
+                answer: Answer::Unknown,
+                invoked,
+                returned: invoked,
+            });
             record.operations.len() - 1
         };
         let answer = send(shared, node, key, call).await;

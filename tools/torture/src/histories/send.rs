@@ -18,7 +18,9 @@ pub(super) async fn send(shared: &Shared, client: &Client, key: &Key, call: Call
     let sent = async {
         match call {
             Call::Get => get(shared, client, key).await,
-            Call::Put { value, condition, ttl } => put(shared, client, key, value, options(value, condition, ttl)).await,
+            Call::Put { value, condition, ttl } => {
+                put(shared, client, key, value, options(value, condition, ttl)).await
+            }
             Call::Delete { condition } => delete(client, key, condition).await,
             Call::Check { condition } => check(client, key, condition).await,
         }
@@ -30,12 +32,21 @@ pub(super) async fn send(shared: &Shared, client: &Client, key: &Key, call: Call
     };
     match error {
         // The response to a batch has no header with the current revision.
-        ClientError::ConditionFailed { .. } if matches!(call, Call::Check { .. }) => return Answer::NotApplied,
-        ClientError::ConditionFailed { current, .. } => return Answer::Refused { current: current.map(|revision| revision.0) },
-        ClientError::Refused { .. } | ClientError::Untrusted { .. } | ClientError::Address(_) | ClientError::BadAnswer(_) => {
+        ClientError::ConditionFailed { .. } if matches!(call, Call::Check { .. }) => {
+            return Answer::NotApplied;
+        }
+        ClientError::ConditionFailed { current, .. } => {
+            return Answer::Refused { current: current.map(|revision| revision.0) };
+        }
+        ClientError::Refused { .. }
+        | ClientError::Untrusted { .. }
+        | ClientError::Address(_)
+        | ClientError::BadAnswer(_) => {
             shared.invalid(format!("{}: {call}: {error}", key.as_str()));
         }
-        ClientError::Connect { .. } | ClientError::Interrupted { .. } | ClientError::Failed { .. } => {}
+        ClientError::Connect { .. }
+        | ClientError::Interrupted { .. }
+        | ClientError::Failed { .. } => {}
     }
     match error.outcome() {
         WriteOutcome::NotApplied => Answer::NotApplied,
@@ -52,7 +63,11 @@ async fn get(shared: &Shared, client: &Client, key: &Key) -> Result<Answer, Clie
             let bytes = entry.value.unwrap_or_default();
             let wanted = value::author(&bytes).and_then(|(author, _)| media_type(author));
             if entry.content_type.as_deref() != wanted.as_ref().map(MediaType::as_str) {
-                shared.invalid(format!("{}: get: the media type is {:?}, and {wanted:?} was stored", key.as_str(), entry.content_type));
+                shared.invalid(format!(
+                    "{}: get: the media type is {:?}, and {wanted:?} was stored",
+                    key.as_str(),
+                    entry.content_type
+                ));
             }
             (bytes, entry.version, entry.revision)
         })
@@ -60,9 +75,14 @@ async fn get(shared: &Shared, client: &Client, key: &Key) -> Result<Answer, Clie
     let Some((bytes, version, revision)) = read else {
         return Ok(Answer::Absent);
     };
-    let author = value::author(&bytes).map(|(author, _)| author).filter(|author| bytes_of(*author) == bytes);
+    let author =
+        value::author(&bytes).map(|(author, _)| author).filter(|author| bytes_of(*author) == bytes);
     if author.is_none() {
-        shared.invalid(format!("{}: get: {} bytes that nobody wrote, as revision {revision}", key.as_str(), bytes.len()));
+        shared.invalid(format!(
+            "{}: get: {} bytes that nobody wrote, as revision {revision}",
+            key.as_str(),
+            bytes.len()
+        ));
     }
     Ok(Answer::Found { value: author.unwrap_or_default(), version, revision: revision.0 })
 }
@@ -74,18 +94,38 @@ fn media_type(value: u64) -> Option<MediaType> {
 
 fn options(value: u64, condition: Option<Condition>, ttl: Option<u64>) -> PutOptions {
     let ttl = ttl.and_then(|_| Ttl::from_seconds(LEASE_SECONDS).ok());
-    PutOptions { ttl, media_type: media_type(value), condition: condition.map(client_condition), ..PutOptions::default() }
+    PutOptions {
+        ttl,
+        media_type: media_type(value),
+        condition: condition.map(client_condition),
+        ..PutOptions::default()
+    }
 }
 
-async fn put(shared: &Shared, client: &Client, key: &Key, value: u64, options: PutOptions) -> Result<Answer, ClientError> {
+async fn put(
+    shared: &Shared,
+    client: &Client,
+    key: &Key,
+    value: u64,
+    options: PutOptions,
+) -> Result<Answer, ClientError> {
     let stored = client.put(key, bytes_of(value), &options).await?;
     if stored.created != (stored.entry.version == 1) {
-        shared.invalid(format!("{}: put: version {}, and created is {}", key.as_str(), stored.entry.version, stored.created));
+        shared.invalid(format!(
+            "{}: put: version {}, and created is {}",
+            key.as_str(),
+            stored.entry.version,
+            stored.created
+        ));
     }
     Ok(Answer::Stored { version: stored.entry.version, revision: stored.entry.revision.0 })
 }
 
-async fn delete(client: &Client, key: &Key, condition: Option<Condition>) -> Result<Answer, ClientError> {
+async fn delete(
+    client: &Client,
+    key: &Key,
+    condition: Option<Condition>,
+) -> Result<Answer, ClientError> {
     let options = DeleteOptions { condition: condition.map(client_condition), idempotency: None };
     Ok(if client.delete(key, &options).await? { Answer::Deleted } else { Answer::Absent })
 }

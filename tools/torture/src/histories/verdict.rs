@@ -68,16 +68,20 @@ impl Tally {
         let mut tally = Tally::default();
         for operation in operations {
             if is_success(operation) {
-                tally.slowest = tally.slowest.max(operation.returned.saturating_sub(operation.invoked));
+                tally.slowest =
+                    tally.slowest.max(operation.returned.saturating_sub(operation.invoked));
             }
             match (operation.call, operation.answer) {
                 (Call::Get, Answer::Unknown) | (_, Answer::NotApplied) => {}
                 (_, Answer::Unknown) => tally.unknown += 1,
                 (_, Answer::Refused { .. }) => tally.refused += 1,
                 (Call::Get, _) => tally.reads += 1,
-                (Call::Put { condition: Some(_), .. } | Call::Delete { condition: Some(_) } | Call::Check { .. }, _) => {
-                    tally.conditional += 1
-                }
+                (
+                    Call::Put { condition: Some(_), .. }
+                    | Call::Delete { condition: Some(_) }
+                    | Call::Check { .. },
+                    _,
+                ) => tally.conditional += 1,
                 (Call::Put { .. } | Call::Delete { .. }, _) => tally.writes += 1,
             }
         }
@@ -91,21 +95,42 @@ impl Tally {
 
 impl Record {
     /// Checks the history and appends what is wrong to `faults`. A history with a fault is written to the file `keep`.
-    pub(crate) fn judge(&self, spans: &[Span], min: Coverage, keep: &Path, faults: &mut Vec<String>) -> Tally {
+    pub(crate) fn judge(
+        &self,
+        spans: &[Span],
+        min: Coverage,
+        keep: &Path,
+        faults: &mut Vec<String>,
+    ) -> Tally {
         let known = faults.len();
         let is_during = |operation: &&Operation| {
-            is_success(operation) && spans.iter().any(|span| operation.invoked >= span.from && operation.returned <= span.to)
+            is_success(operation)
+                && spans
+                    .iter()
+                    .any(|span| operation.invoked >= span.from && operation.returned <= span.to)
         };
         let during = Tally::count(self.operations.iter().filter(is_during));
-        let tally = Tally { histories: 1, during_faults: during.successes(), ..Tally::count(self.operations.iter()) };
+        let tally = Tally {
+            histories: 1,
+            during_faults: during.successes(),
+            ..Tally::count(self.operations.iter())
+        };
         faults.extend(self.invalid.iter().cloned());
-        for (found, needed, what) in [(tally.successes(), min.successes, "in all"), (during.successes(), min.during_faults, "amid faults")]
-        {
+        for (found, needed, what) in [
+            (tally.successes(), min.successes, "in all"),
+            (during.successes(), min.during_faults, "amid faults"),
+        ] {
             if found < needed {
-                faults.push(format!("only {found} operations succeeded {what}; a meaningful history needs {needed}"));
+                faults.push(format!(
+                    "only {found} operations succeeded {what}; a meaningful history needs {needed}"
+                ));
             }
         }
-        for (found, what) in [(during.reads, "read"), (during.writes, "write"), (during.conditional, "conditional write")] {
+        for (found, what) in [
+            (during.reads, "read"),
+            (during.writes, "write"),
+            (during.conditional, "conditional write"),
+        ] {
             if found == 0 && min.during_faults > 0 {
                 faults.push(format!("no {what} succeeded amid faults"));
             }
@@ -119,10 +144,16 @@ impl Record {
 
     /// Writes the operations to a file for inspection.
     fn keep(&self, path: &Path, faults: &mut Vec<String>) {
-        let lines: String = self.operations.iter().map(|operation| format!("{} {operation}\n", operation.key)).collect();
+        let lines: String = self
+            .operations
+            .iter()
+            .map(|operation| format!("{} {operation}\n", operation.key))
+            .collect();
         match std::fs::write(path, lines) {
             Ok(()) => faults.push(format!("the history is in {}", path.display())),
-            Err(error) => faults.push(format!("the history could not be kept in {}: {error}", path.display())),
+            Err(error) => {
+                faults.push(format!("the history could not be kept in {}: {error}", path.display()))
+            }
         }
     }
 }

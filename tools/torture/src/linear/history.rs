@@ -72,12 +72,17 @@ impl History {
                     }),
                     None => history.add_pending(unseen(call), Pending { origin, invoked }),
                 },
-                (Answer::Unknown, Call::Delete { .. }) => history.add_pending(call, Pending { origin, invoked }),
+                (Answer::Unknown, Call::Delete { .. }) => {
+                    history.add_pending(call, Pending { origin, invoked })
+                }
                 _ => history.completed.push(completed),
             }
         }
         history.completed.sort_by_key(|completed| completed.invoked);
-        history.pending.iter_mut().for_each(|group| group.operations.sort_by_key(|pending| pending.invoked));
+        history
+            .pending
+            .iter_mut()
+            .for_each(|group| group.operations.sort_by_key(|pending| pending.invoked));
         history
     }
 

@@ -47,9 +47,9 @@ fn check_key(key: &str, operations: &[&Operation]) -> Option<Fault> {
     let history = history::History::of(operations);
     match search::search(&history, STATES_MAX) {
         search::Outcome::Linearizable => None,
-        search::Outcome::NotLinearizable(partial) => {
-            Some(Fault::NotLinearizable(Box::new(Violation::of(key, operations, &history, &partial))))
-        }
+        search::Outcome::NotLinearizable(partial) => Some(Fault::NotLinearizable(Box::new(
+            Violation::of(key, operations, &history, &partial),
+        ))),
         search::Outcome::LimitReached => Some(Fault::Undecided { key: key.to_owned() }),
     }
 }
@@ -58,7 +58,9 @@ impl std::fmt::Display for Fault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Fault::NotLinearizable(violation) => violation.fmt(f),
-            Fault::Undecided { key } => write!(f, "{key}: undecided after {STATES_MAX} states of the search"),
+            Fault::Undecided { key } => {
+                write!(f, "{key}: undecided after {STATES_MAX} states of the search")
+            }
         }
     }
 }

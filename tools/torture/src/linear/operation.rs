@@ -120,12 +120,18 @@ impl fmt::Display for Answer {
         match self {
             Answer::Unknown => f.write_str("unknown"),
             Answer::NotApplied => f.write_str("not applied"),
-            Answer::Found { value, version, revision } => write!(f, "value {value}, version {version}, revision {revision}"),
+            Answer::Found { value, version, revision } => {
+                write!(f, "value {value}, version {version}, revision {revision}")
+            }
             Answer::Absent => f.write_str("absent"),
-            Answer::Stored { version, revision } => write!(f, "stored as version {version}, revision {revision}"),
+            Answer::Stored { version, revision } => {
+                write!(f, "stored as version {version}, revision {revision}")
+            }
             Answer::Deleted => f.write_str("deleted"),
             Answer::Held => f.write_str("held"),
-            Answer::Refused { current: Some(revision) } => write!(f, "refused: the revision is {revision}"),
+            Answer::Refused { current: Some(revision) } => {
+                write!(f, "refused: the revision is {revision}")
+            }
             Answer::Refused { current: None } => f.write_str("refused: absent"),
         }
     }

@@ -18,7 +18,12 @@ struct Step {
 }
 
 fn step(overlap: u64) -> impl Strategy<Value = Step> {
-    (0..8_u8, 0..overlap, 0..overlap, 0..12_u8).prop_map(|(kind, lead, tail, fate)| Step { kind, lead, tail, fate })
+    (0..8_u8, 0..overlap, 0..overlap, 0..12_u8).prop_map(|(kind, lead, tail, fate)| Step {
+        kind,
+        lead,
+        tail,
+        fate,
+    })
 }
 
 /// A correct register, which executes operations one after the other and records their history.
@@ -54,7 +59,11 @@ impl Model {
             3 => Call::Put { value, condition: None, ttl: Some(step.tail) },
             4 => Call::Put { value, condition: Some(Condition::Absent), ttl: None },
             5 => Call::Put { value, condition: current.map(Condition::Revision), ttl: None },
-            6 => Call::Put { value, condition: Some(Condition::Revision(self.revision.saturating_sub(1))), ttl: None },
+            6 => Call::Put {
+                value,
+                condition: Some(Condition::Revision(self.revision.saturating_sub(1))),
+                ttl: None,
+            },
             _ => Call::Delete { condition: None },
         };
         let answer = match step.fate {
@@ -67,13 +76,24 @@ impl Model {
             self.answer(call, moment);
         }
         let (invoked, returned) = (moment - step.lead, moment + step.tail);
-        self.operations.push(Operation { client: 0, key: "k".into(), call, answer, invoked, returned });
+        self.operations.push(Operation {
+            client: 0,
+            key: "k".into(),
+            call,
+            answer,
+            invoked,
+            returned,
+        });
     }
 
     fn answer(&mut self, call: Call, moment: u64) -> Answer {
         let current = self.state.map(|(_, _, revision)| revision);
         let (Call::Put { condition, .. } | Call::Delete { condition }) = call else {
-            return self.state.map_or(Answer::Absent, |(value, version, revision)| Answer::Found { value, version, revision });
+            return self.state.map_or(Answer::Absent, |(value, version, revision)| Answer::Found {
+                value,
+                version,
+                revision,
+            });
         };
         let holds = match condition {
             None => true,
@@ -104,22 +124,33 @@ fn mutate(operations: &mut [Operation], at: prop::sample::Index, how: u8) {
     let donors: Vec<Answer> = operations.iter().map(|operation| operation.answer).collect();
     let operation = &mut operations[at.index(donors.len())];
     operation.answer = match (operation.answer, how) {
-        (Answer::Found { value, version, revision }, 0) => Answer::Found { value, version: version + 1, revision },
+        (Answer::Found { value, version, revision }, 0) => {
+            Answer::Found { value, version: version + 1, revision }
+        }
         (Answer::Found { .. }, 1) => Answer::Absent,
-        (Answer::Stored { version, revision }, 0) => Answer::Stored { version, revision: revision + 1 },
+        (Answer::Stored { version, revision }, 0) => {
+            Answer::Stored { version, revision: revision + 1 }
+        }
         (Answer::Stored { .. }, 1) => Answer::NotApplied,
         (Answer::Stored { .. }, 2) => Answer::Unknown,
         (Answer::Deleted, _) => Answer::Absent,
         (Answer::Absent, 0) if matches!(operation.call, Call::Delete { .. }) => Answer::Deleted,
-        (_, _) if operation.call == Call::Get => {
-            *donors.iter().rev().find(|answer| matches!(answer, Answer::Found { .. })).unwrap_or(&Answer::Absent)
-        }
+        (_, _) if operation.call == Call::Get => *donors
+            .iter()
+            .rev()
+            .find(|answer| matches!(answer, Answer::Found { .. }))
+            .unwrap_or(&Answer::Absent),
         (answer, _) => answer,
     };
 }
 
 fn config(cases: u32) -> Config {
-    Config { cases, failure_persistence: Some(Box::new(FileFailurePersistence::Off)), max_shrink_iters: 2_000, ..Config::default() }
+    Config {
+        cases,
+        failure_persistence: Some(Box::new(FileFailurePersistence::Off)),
+        max_shrink_iters: 2_000,
+        ..Config::default()
+    }
 }
 
 proptest! {

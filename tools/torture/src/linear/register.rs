@@ -53,22 +53,30 @@ impl Register {
         match (call, answer) {
             (_, Answer::Unknown) => self.after_unanswered(call, invoked),
             (_, Answer::NotApplied) => Some(self),
-            (Call::Get | Call::Delete { condition: None }, Answer::Absent) => self.is_absent().then_some(self),
-            (Call::Get, Answer::Found { value, version, revision }) => self.found(value, version, revision),
+            (Call::Get | Call::Delete { condition: None }, Answer::Absent) => {
+                self.is_absent().then_some(self)
+            }
+            (Call::Get, Answer::Found { value, version, revision }) => {
+                self.found(value, version, revision)
+            }
             (Call::Put { value, condition, ttl }, Answer::Stored { version, revision }) => {
                 let before = self.meeting(condition)?;
-                (before.next_version() == version && revision > before.least()).then_some(Register::Present {
-                    value,
-                    version,
-                    revision: Revision::Is(revision),
-                    expiry: ttl.map(|ttl| invoked + ttl),
-                })
+                (before.next_version() == version && revision > before.least()).then_some(
+                    Register::Present {
+                        value,
+                        version,
+                        revision: Revision::Is(revision),
+                        expiry: ttl.map(|ttl| invoked + ttl),
+                    },
+                )
             }
             (Call::Delete { condition }, Answer::Deleted) => self.meeting(condition)?.deleted(),
             (Call::Check { condition }, Answer::Held) => self.meeting(Some(condition)),
-            (Call::Put { condition: Some(condition), .. } | Call::Delete { condition: Some(condition) }, Answer::Refused { current }) => {
-                self.refusing(condition, current)
-            }
+            (
+                Call::Put { condition: Some(condition), .. }
+                | Call::Delete { condition: Some(condition) },
+                Answer::Refused { current },
+            ) => self.refusing(condition, current),
             _ => None,
         }
     }
@@ -122,7 +130,11 @@ impl Register {
 
     fn found(self, value: u64, version: u64, revision: u64) -> Option<Register> {
         match self {
-            Register::Present { value: own, version: own_version, .. } if own == value && own_version == version => self.being(revision),
+            Register::Present { value: own, version: own_version, .. }
+                if own == value && own_version == version =>
+            {
+                self.being(revision)
+            }
             _ => None,
         }
     }
@@ -163,7 +175,9 @@ impl Register {
 impl fmt::Display for Register {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Register::Absent { above } => write!(f, "absent, and all revisions up to {above} are used"),
+            Register::Absent { above } => {
+                write!(f, "absent, and all revisions up to {above} are used")
+            }
             Register::Present { value, version, revision, .. } => {
                 match *value {
                     UNSEEN => f.write_str("a value that nobody read")?,

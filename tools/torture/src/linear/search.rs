@@ -50,7 +50,14 @@ struct Search<'a> {
 
 /// Searches for a linearization, in at most `states_max` states.
 pub(super) fn search(history: &History, states_max: usize) -> Outcome {
-    let mut search = Search { history, steps: Vec::new(), visited: HashSet::default(), stack: Vec::new(), furthest: 0, ends: Vec::new() };
+    let mut search = Search {
+        history,
+        steps: Vec::new(),
+        visited: HashSet::default(),
+        stack: Vec::new(),
+        furthest: 0,
+        ends: Vec::new(),
+    };
     search.steps.push(Step { before: 0, origin: usize::MAX });
     search.stack.push((State::start(history), 0));
     while let Some((state, step)) = search.stack.pop() {
@@ -83,11 +90,18 @@ impl<'a> Search<'a> {
 
     /// Linearizes all operations that are valid here and don't change the state, such as reads: no later position is better for them.
     /// Returns the operations that may come next.
-    fn linearize_reads(&mut self, state: &mut State, step: &mut usize) -> (Vec<(u32, &'a Completed)>, u64) {
+    fn linearize_reads(
+        &mut self,
+        state: &mut State,
+        step: &mut usize,
+    ) -> (Vec<(u32, &'a Completed)>, u64) {
         loop {
             let (next, end) = state.next(self.history);
             let register = state.register;
-            let fits = |completed: &Completed| register.after(completed.call, completed.answer, completed.invoked) == Some(register);
+            let fits = |completed: &Completed| {
+                register.after(completed.call, completed.answer, completed.invoked)
+                    == Some(register)
+            };
             let mut taken = false;
             for (index, completed) in next.iter().filter(|(_, completed)| fits(completed)) {
                 state.take(*index, register);
@@ -105,7 +119,9 @@ impl<'a> Search<'a> {
         let history = self.history;
         for (kind, group) in history.pending.iter().enumerate() {
             let used = state.used.get(kind).copied().unwrap_or(u16::MAX);
-            let Some(Pending { origin, invoked }) = group.operations.get(usize::from(used)).filter(|pending| pending.invoked <= end) else {
+            let Some(Pending { origin, invoked }) =
+                group.operations.get(usize::from(used)).filter(|pending| pending.invoked <= end)
+            else {
                 continue;
             };
             if let Some(register) = state.register.after_unanswered(group.call, *invoked) {
@@ -133,10 +149,14 @@ impl<'a> Search<'a> {
     fn push_completed(&mut self, state: &State, step: usize, mut next: Vec<(u32, &'a Completed)>) {
         // Revisions are monotonic, so the put with the lowest one comes first.
         let least = next.iter().filter_map(|(_, completed)| completed.stored()).min();
-        next.retain(|(_, completed)| completed.stored().is_none_or(|revision| Some(revision) == least));
+        next.retain(|(_, completed)| {
+            completed.stored().is_none_or(|revision| Some(revision) == least)
+        });
         next.sort_by_key(|(_, completed)| std::cmp::Reverse(completed.returned));
         for (index, completed) in next {
-            if let Some(register) = state.register.after(completed.call, completed.answer, completed.invoked) {
+            if let Some(register) =
+                state.register.after(completed.call, completed.answer, completed.invoked)
+            {
                 let mut state = state.clone();
                 state.take(index, register);
                 let step = self.step(step, completed.origin);
@@ -162,7 +182,8 @@ impl<'a> Search<'a> {
     }
 
     fn partial(&self) -> PartialLinearization {
-        let completed = self.history.completed.iter().find(|completed| completed.returned == self.furthest);
+        let completed =
+            self.history.completed.iter().find(|completed| completed.returned == self.furthest);
         let mut order = Vec::new();
         let mut at = self.ends.first().map_or(0, |(_, step)| *step);
         while let Some(step) = self.steps.get(at).filter(|_| at != 0 && order.len() < ORDER_MAX) {

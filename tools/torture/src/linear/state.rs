@@ -16,7 +16,12 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn start(history: &History) -> State {
-        State { base: 0, ahead: Vec::new(), used: vec![0; history.pending.len()], register: Register::EMPTY }
+        State {
+            base: 0,
+            ahead: Vec::new(),
+            used: vec![0; history.pending.len()],
+            register: Register::EMPTY,
+        }
     }
 
     /// Whether every completed operation is linearized.
@@ -30,7 +35,9 @@ impl State {
         let mut next = Vec::new();
         let mut end = u64::MAX;
         let missing = (self.base..).zip(history.completed.iter().skip(self.base as usize));
-        for (index, completed) in missing.filter(|(index, _)| self.ahead.binary_search(index).is_err()) {
+        for (index, completed) in
+            missing.filter(|(index, _)| self.ahead.binary_search(index).is_err())
+        {
             if completed.invoked > end {
                 break;
             }
@@ -46,7 +53,8 @@ impl State {
         if let Err(at) = self.ahead.binary_search(&index) {
             self.ahead.insert(at, index);
         }
-        let passed = self.ahead.iter().zip(self.base..).take_while(|(ahead, base)| *ahead == base).count();
+        let passed =
+            self.ahead.iter().zip(self.base..).take_while(|(ahead, base)| *ahead == base).count();
         self.ahead.drain(..passed);
         self.base += u32::try_from(passed).unwrap_or(u32::MAX);
     }

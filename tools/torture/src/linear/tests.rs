@@ -16,16 +16,37 @@ impl History {
     }
 
     fn put(self, times: (u64, u64), value: u64, version: u64, revision: u64) -> History {
-        self.op(times, Call::Put { value, condition: None, ttl: None }, Answer::Stored { version, revision })
+        self.op(
+            times,
+            Call::Put { value, condition: None, ttl: None },
+            Answer::Stored { version, revision },
+        )
     }
 
-    fn put_if(self, times: (u64, u64), value: u64, condition: Condition, answer: Answer) -> History {
+    fn put_if(
+        self,
+        times: (u64, u64),
+        value: u64,
+        condition: Condition,
+        answer: Answer,
+    ) -> History {
         self.op(times, Call::Put { value, condition: Some(condition), ttl: None }, answer)
     }
 
     /// A put with a TTL.
-    fn lease(self, times: (u64, u64), value: u64, ttl: u64, condition: Condition, answer: Answer) -> History {
-        self.op(times, Call::Put { value, condition: Some(condition), ttl: Some(ttl * 1_000_000) }, answer)
+    fn lease(
+        self,
+        times: (u64, u64),
+        value: u64,
+        ttl: u64,
+        condition: Condition,
+        answer: Answer,
+    ) -> History {
+        self.op(
+            times,
+            Call::Put { value, condition: Some(condition), ttl: Some(ttl * 1_000_000) },
+            answer,
+        )
     }
 
     fn lost_put(self, at: u64, value: u64) -> History {
@@ -64,7 +85,10 @@ impl History {
             panic!("a bad history was accepted: {faults:?}");
         };
         let offender = violation.offender.as_ref().expect("an offender");
-        assert_eq!(offender.client as usize, index, "the report names another operation:\n{violation}");
+        assert_eq!(
+            offender.client as usize, index,
+            "the report names another operation:\n{violation}"
+        );
         violation.to_string()
     }
 }
@@ -89,7 +113,12 @@ fn one_after_the_other_is_good() {
 
 #[test]
 fn concurrent_reads_may_see_either_side_of_a_write() {
-    history().put((0, 1), 1, 1, 5).put((2, 10), 2, 2, 6).get((3, 4), 1, 1, 5).get((5, 6), 2, 2, 6).good();
+    history()
+        .put((0, 1), 1, 1, 5)
+        .put((2, 10), 2, 2, 6)
+        .get((3, 4), 1, 1, 5)
+        .get((5, 6), 2, 2, 6)
+        .good();
 }
 
 #[test]
@@ -99,7 +128,12 @@ fn a_stale_read_is_bad() {
 
 #[test]
 fn a_read_that_goes_back_behind_another_read_is_bad() {
-    history().put((0, 1), 1, 1, 5).put((2, 10), 2, 2, 6).get((3, 4), 2, 2, 6).get((5, 6), 1, 1, 5).bad_at(3);
+    history()
+        .put((0, 1), 1, 1, 5)
+        .put((2, 10), 2, 2, 6)
+        .get((3, 4), 2, 2, 6)
+        .get((5, 6), 1, 1, 5)
+        .bad_at(3);
 }
 
 #[test]
@@ -147,14 +181,30 @@ fn an_unknown_write_may_take_effect_late_or_never() {
 #[test]
 fn an_unknown_write_that_was_seen_must_not_vanish() {
     history().lost_put(0, 1).get((1, 2), 1, 1, 5).get_absent((3, 4)).bad_at(2);
-    history().put((0, 1), 1, 1, 5).lost_put(2, 2).get((3, 4), 2, 2, 6).get((5, 6), 1, 1, 5).bad_at(3);
+    history()
+        .put((0, 1), 1, 1, 5)
+        .lost_put(2, 2)
+        .get((3, 4), 2, 2, 6)
+        .get((5, 6), 1, 1, 5)
+        .bad_at(3);
     history().put((0, 1), 1, 1, 5).lost_delete(2).get_absent((3, 4)).get((5, 6), 1, 1, 5).bad_at(3);
 }
 
 #[test]
 fn an_unknown_write_takes_effect_once_at_most() {
-    history().put((0, 1), 1, 1, 5).lost_delete(2).get_absent((3, 4)).put((5, 6), 2, 1, 8).get_absent((7, 8)).bad_at(4);
-    history().put((0, 1), 1, 1, 5).lost_put(2, 7).put((3, 4), 2, 3, 8).put((5, 6), 3, 5, 9).bad_at(3);
+    history()
+        .put((0, 1), 1, 1, 5)
+        .lost_delete(2)
+        .get_absent((3, 4))
+        .put((5, 6), 2, 1, 8)
+        .get_absent((7, 8))
+        .bad_at(4);
+    history()
+        .put((0, 1), 1, 1, 5)
+        .lost_put(2, 7)
+        .put((3, 4), 2, 3, 8)
+        .put((5, 6), 3, 5, 9)
+        .bad_at(3);
 }
 
 #[test]
@@ -181,26 +231,54 @@ fn of_two_writes_on_the_same_condition_one_is_refused() {
         .put_if((2, 5), 2, if_5, stored(2, 6))
         .put_if((3, 4), 3, if_5, Answer::Refused { current: Some(6) })
         .good();
-    history().put((0, 1), 1, 1, 5).put_if((2, 5), 2, if_5, stored(2, 6)).put_if((3, 4), 3, if_5, stored(3, 7)).bad_at(2);
-    history().put_if((0, 5), 1, if_absent, stored(1, 5)).put_if((0, 6), 2, if_absent, REFUSED_AT_5).good();
-    history().put_if((0, 5), 1, if_absent, stored(1, 5)).put_if((0, 6), 2, if_absent, stored(1, 6)).bad_at(1);
+    history()
+        .put((0, 1), 1, 1, 5)
+        .put_if((2, 5), 2, if_5, stored(2, 6))
+        .put_if((3, 4), 3, if_5, stored(3, 7))
+        .bad_at(2);
+    history()
+        .put_if((0, 5), 1, if_absent, stored(1, 5))
+        .put_if((0, 6), 2, if_absent, REFUSED_AT_5)
+        .good();
+    history()
+        .put_if((0, 5), 1, if_absent, stored(1, 5))
+        .put_if((0, 6), 2, if_absent, stored(1, 6))
+        .bad_at(1);
 }
 
 #[test]
 fn a_refusal_is_a_read() {
     let if_9 = Condition::Revision(9);
     history().put((0, 1), 1, 1, 5).put_if((2, 3), 2, if_9, REFUSED_AT_5).good();
-    history().put((0, 1), 1, 1, 5).put((2, 3), 2, 2, 6).put_if((4, 5), 3, if_9, REFUSED_AT_5).bad_at(2);
-    history().put((0, 1), 1, 1, 5).put_if((2, 3), 2, Condition::Revision(5), REFUSED_AT_5).bad_at(1);
-    history().put((0, 1), 1, 1, 5).put_if((2, 3), 2, if_9, Answer::Refused { current: None }).bad_at(1);
+    history()
+        .put((0, 1), 1, 1, 5)
+        .put((2, 3), 2, 2, 6)
+        .put_if((4, 5), 3, if_9, REFUSED_AT_5)
+        .bad_at(2);
+    history()
+        .put((0, 1), 1, 1, 5)
+        .put_if((2, 3), 2, Condition::Revision(5), REFUSED_AT_5)
+        .bad_at(1);
+    history()
+        .put((0, 1), 1, 1, 5)
+        .put_if((2, 3), 2, if_9, Answer::Refused { current: None })
+        .bad_at(1);
 }
 
 #[test]
 fn an_unknown_write_has_one_revision() {
     let if_9 = Condition::Revision(9);
     let refused = |current| Answer::Refused { current: Some(current) };
-    history().lost_put(0, 1).put_if((1, 2), 2, if_9, refused(7)).put_if((3, 4), 3, if_9, refused(7)).good();
-    history().lost_put(0, 1).put_if((1, 2), 2, if_9, refused(7)).put_if((3, 4), 3, if_9, refused(6)).bad_at(2);
+    history()
+        .lost_put(0, 1)
+        .put_if((1, 2), 2, if_9, refused(7))
+        .put_if((3, 4), 3, if_9, refused(7))
+        .good();
+    history()
+        .lost_put(0, 1)
+        .put_if((1, 2), 2, if_9, refused(7))
+        .put_if((3, 4), 3, if_9, refused(6))
+        .bad_at(2);
     history().lost_put(0, 1).get((1, 2), 1, 1, 5).get((3, 4), 1, 1, 6).bad_at(2);
 }
 
@@ -221,7 +299,8 @@ fn an_entry_ends_once_and_not_before_its_time() {
 fn a_lease_that_was_seen_to_end_must_not_be_renewed() {
     let stored = |version, revision| Answer::Stored { version, revision };
     let lease = || history().lease((0, 2), 1, 100, Condition::Absent, stored(1, 5));
-    let renewed = |history: History, answer| history.lease((99, 130), 2, 100, Condition::Revision(5), answer);
+    let renewed =
+        |history: History, answer| history.lease((99, 130), 2, 100, Condition::Revision(5), answer);
     renewed(lease(), stored(2, 6)).get((131, 132), 2, 2, 6).good();
     renewed(lease().get_absent((101, 102)), Answer::Refused { current: None }).good();
     renewed(lease().get_absent((101, 102)), stored(2, 6)).bad_at(2);
@@ -249,7 +328,13 @@ fn keys_are_checked_alone() {
 
 #[test]
 fn the_report_shows_the_operations_around_the_offender() {
-    let report = history().put((0, 1), 1, 1, 5).put((2, 3), 2, 2, 6).get((3, 9), 2, 2, 6).get((4, 5), 1, 1, 5).lost_put(4, 3).bad_at(3);
+    let report = history()
+        .put((0, 1), 1, 1, 5)
+        .put((2, 3), 2, 2, 6)
+        .get((3, 9), 2, 2, 6)
+        .get((4, 5), 1, 1, 5)
+        .lost_put(4, 3)
+        .bad_at(3);
     let told = "\
 k: no order of its 5 operations explains the answers (1 without one)
       [    0.000 ..     1.000] client  0: put value 1 -> stored as version 1, revision 5
@@ -270,7 +355,12 @@ fn a_long_history_is_checked_quickly() {
     let mut long = history();
     for n in 0..20_000_u64 {
         let at = n * 10;
-        long = long.put((at, at + 12), n + 1, n + 1, n + 5).get((at + 1, at + 12), n + 1, n + 1, n + 5);
+        long = long.put((at, at + 12), n + 1, n + 1, n + 5).get(
+            (at + 1, at + 12),
+            n + 1,
+            n + 1,
+            n + 5,
+        );
         if n % 100 == 0 {
             long = long.lost_put(at, 1_000_000 + n).lost_delete(at);
         }

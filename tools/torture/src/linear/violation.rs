@@ -28,7 +28,12 @@ pub(crate) struct Violation {
 const CONCURRENT_MAX: usize = 16;
 
 impl Violation {
-    pub(super) fn of(key: &str, operations: &[&Operation], history: &History, partial: &PartialLinearization) -> Violation {
+    pub(super) fn of(
+        key: &str,
+        operations: &[&Operation],
+        history: &History,
+        partial: &PartialLinearization,
+    ) -> Violation {
         let at = |origin: &usize| operations.get(*origin).map(|operation| (*operation).clone());
         let offender = partial.origin.as_ref().and_then(at);
         let concurrent = operations.iter().enumerate().filter(|(origin, operation)| {
@@ -59,22 +64,35 @@ fn overlap(operation: &Operation, offender: &Operation) -> bool {
 
 /// The put that wrote the value or the revision in the offender's result.
 fn writer(operations: &[&Operation], offender: &Operation) -> Option<Operation> {
-    let is_writer = |operation: &Operation| match (offender.answer, operation.call, operation.answer) {
-        (Answer::Found { value, .. }, Call::Put { value: written, .. }, _) => value == written,
-        (Answer::Refused { current: Some(current) }, Call::Put { .. }, Answer::Stored { revision, .. }) => current == revision,
-        _ => false,
-    };
+    let is_writer =
+        |operation: &Operation| match (offender.answer, operation.call, operation.answer) {
+            (Answer::Found { value, .. }, Call::Put { value: written, .. }, _) => value == written,
+            (
+                Answer::Refused { current: Some(current) },
+                Call::Put { .. },
+                Answer::Stored { revision, .. },
+            ) => current == revision,
+            _ => false,
+        };
     operations.iter().find(|operation| is_writer(operation)).map(|operation| (*operation).clone())
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: no order of its {} operations explains the answers ({} without one)", self.key, self.operations, self.unanswered)?;
+        write!(
+            f,
+            "{}: no order of its {} operations explains the answers ({} without one)",
+            self.key, self.operations, self.unanswered
+        )?;
         for operation in &self.before {
             write!(f, "\n      {operation}")?;
         }
         for (n, register) in self.registers.iter().enumerate() {
-            write!(f, "\n    {} {register}", if n == 0 { "then the key is" } else { "             or" })?;
+            write!(
+                f,
+                "\n    {} {register}",
+                if n == 0 { "then the key is" } else { "             or" }
+            )?;
         }
         if let Some(offender) = &self.offender {
             write!(f, "\n    > {offender}")?;

@@ -44,11 +44,21 @@ const NODES: usize = 2;
 
 impl Deployment {
     /// Starts the deployment. `given` is the URL of an existing database to use instead of a new PostgreSQL.
-    pub(crate) async fn start(setup: &Setup, name: &str, cache: Cache, given: Option<&str>) -> anyhow::Result<Deployment> {
+    pub(crate) async fn start(
+        setup: &Setup,
+        name: &str,
+        cache: Cache,
+        given: Option<&str>,
+    ) -> anyhow::Result<Deployment> {
         let (database, own_url) = match given {
             Some(_) => (Database::Given, None),
             None => {
-                let postgres = block_in_place(|| Postgres::start(PostgresOptions { syncing: Syncing::On, ..PostgresOptions::default() }))?;
+                let postgres = block_in_place(|| {
+                    Postgres::start(PostgresOptions {
+                        syncing: Syncing::On,
+                        ..PostgresOptions::default()
+                    })
+                })?;
                 let url = block_in_place(|| postgres.database())?;
                 (Database::Started(postgres), Some(url))
             }
@@ -59,20 +69,32 @@ impl Deployment {
             let (to_postgres, url) = match (&deployment.database, &own_url, given) {
                 (Database::Started(postgres), Some(url), _) => {
                     let link = Proxy::start(postgres.port())?;
-                    let url = url.replace(&format!(":{}/", postgres.port()), &format!(":{}/", link.port()));
+                    let url = url
+                        .replace(&format!(":{}/", postgres.port()), &format!(":{}/", link.port()));
                     (Some(link), url)
                 }
                 (_, _, given) => (None, given.context("a database")?.to_owned()),
             };
             let to_redis = Proxy::start(deployment.redis.port())?;
             let mut launch = setup.launch(&format!("{name}-node-{number}"))?;
-            launch.environment.extend([("KVSTORE_STORAGE", "postgres".into()), ("KVSTORE_DATABASE_URL", url.into())]);
+            launch.environment.extend([
+                ("KVSTORE_STORAGE", "postgres".into()),
+                ("KVSTORE_DATABASE_URL", url.into()),
+            ]);
             if cache == Cache::On {
-                launch.environment.insert("REDIS_URL", format!("redis://127.0.0.1:{}", to_redis.port()).into());
+                launch
+                    .environment
+                    .insert("REDIS_URL", format!("redis://127.0.0.1:{}", to_redis.port()).into());
             }
             let server = Server::start(&launch).await?;
             let client = server.client.clone();
-            deployment.nodes.push(Node { launch, server: Some(server), client, to_postgres, to_redis });
+            deployment.nodes.push(Node {
+                launch,
+                server: Some(server),
+                client,
+                to_postgres,
+                to_redis,
+            });
         }
         Ok(deployment)
     }

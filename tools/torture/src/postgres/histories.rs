@@ -25,13 +25,29 @@ const COVERAGE_MIN: Coverage = Coverage { successes: 1_000, during_faults: 100 }
 /// The number of histories between two progress messages.
 const PROGRESS_EVERY: u32 = 10;
 
-pub(super) async fn run(deployment: &mut Deployment, cache: Cache, histories: u32, keep: &Path) -> anyhow::Result<Report> {
+pub(super) async fn run(
+    deployment: &mut Deployment,
+    cache: Cache,
+    histories: u32,
+    keep: &Path,
+) -> anyhow::Result<Report> {
     let (mut faults, mut tally, mut injected) = (Vec::new(), Tally::default(), BTreeMap::new());
     for history in 1..=histories {
         let recording = Recording::start(plan(deployment.clients(), history)?);
-        let spans = inject_faults(deployment, &planned(deployment, cache, history)?, &recording, &mut injected).await?;
+        let spans = inject_faults(
+            deployment,
+            &planned(deployment, cache, history)?,
+            &recording,
+            &mut injected,
+        )
+        .await?;
         let record = recording.end().await;
-        tally.add(record.judge(&spans, COVERAGE_MIN, &keep.join(format!("history-{history}.txt")), &mut faults));
+        tally.add(record.judge(
+            &spans,
+            COVERAGE_MIN,
+            &keep.join(format!("history-{history}.txt")),
+            &mut faults,
+        ));
         if !faults.is_empty() {
             break;
         }
@@ -39,13 +55,25 @@ pub(super) async fn run(deployment: &mut Deployment, cache: Cache, histories: u3
             say(&format!("histories: {history} of {histories}"));
         }
     }
-    let injected: Vec<String> = injected.iter().map(|(fault, times)| format!("{fault} {times} times")).collect();
-    Ok(Report::of(faults, format!("{}; {}; all are linearizable", tally.text(), injected.join(", "))))
+    let injected: Vec<String> =
+        injected.iter().map(|(fault, times)| format!("{fault} {times} times")).collect();
+    Ok(Report::of(
+        faults,
+        format!("{}; {}; all are linearizable", tally.text(), injected.join(", ")),
+    ))
 }
 
 /// The faults of a history: with a cache all faults of Redis, otherwise those of the nodes; and one more, chosen at random.
-fn planned(deployment: &Deployment, cache: Cache, history: u32) -> anyhow::Result<Vec<InjectedFault>> {
-    let mut planned = if cache == Cache::Off { InjectedFault::NODES.to_vec() } else { InjectedFault::REDIS.to_vec() };
+fn planned(
+    deployment: &Deployment,
+    cache: Cache,
+    history: u32,
+) -> anyhow::Result<Vec<InjectedFault>> {
+    let mut planned = if cache == Cache::Off {
+        InjectedFault::NODES.to_vec()
+    } else {
+        InjectedFault::REDIS.to_vec()
+    };
     planned.push(match (&deployment.database, history % 3) {
         (Database::Given, _) | (_, 0) => InjectedFault::one_of(&InjectedFault::NODES)?,
         (Database::Started(_), _) => InjectedFault::one_of(&InjectedFault::POSTGRES)?,

@@ -43,16 +43,31 @@ pub(super) enum InjectedFault {
 
 impl InjectedFault {
     /// Faults of Redis and of the links to it.
-    pub(super) const REDIS: [Self; 6] =
-        [Self::RedisKilled, Self::RedisPaused, Self::RedisFlushed, Self::RedisSaved, Self::RedisRefused, Self::RedisPartitioned];
+    pub(super) const REDIS: [Self; 6] = [
+        Self::RedisKilled,
+        Self::RedisPaused,
+        Self::RedisFlushed,
+        Self::RedisSaved,
+        Self::RedisRefused,
+        Self::RedisPartitioned,
+    ];
 
     /// Faults of PostgreSQL and of the links to it.
-    pub(super) const POSTGRES: [Self; 4] = [Self::PostgresKilled, Self::PostgresRestarted, Self::ResponsesLost, Self::PostgresPartitioned];
+    pub(super) const POSTGRES: [Self; 4] = [
+        Self::PostgresKilled,
+        Self::PostgresRestarted,
+        Self::ResponsesLost,
+        Self::PostgresPartitioned,
+    ];
 
     pub(super) const NODES: [Self; 2] = [Self::NodeKilled, Self::NodePaused];
 
     /// Injects the fault, waits for a random time within `length` (in milliseconds), and ends the fault.
-    pub(super) async fn inject(self, deployment: &mut Deployment, length: std::ops::Range<u64>) -> anyhow::Result<()> {
+    pub(super) async fn inject(
+        self,
+        deployment: &mut Deployment,
+        length: std::ops::Range<u64>,
+    ) -> anyhow::Result<()> {
         let index = rand::rng().random_range(0..deployment.nodes.len());
         let length = random(length);
         match self {
@@ -129,7 +144,11 @@ fn started_postgres(deployment: &Deployment) -> anyhow::Result<&Postgres> {
 
 /// The proxy between PostgreSQL and a node.
 fn link(deployment: &mut Deployment, index: usize) -> anyhow::Result<&Proxy> {
-    deployment.node(index)?.to_postgres.as_ref().context("a database that was given has no link to break")
+    deployment
+        .node(index)?
+        .to_postgres
+        .as_ref()
+        .context("a database that was given has no link to break")
 }
 
 /// Responses are lost for short periods with pauses in between. To lose the response to a commit, the ones to the statements before it
@@ -158,7 +177,11 @@ fn send_command(redis: &Redis, command: &str) -> anyhow::Result<()> {
         stream.write_all(format!("{command}\r\n").as_bytes())?;
         let mut answer = [0; 5];
         stream.read_exact(&mut answer)?;
-        anyhow::ensure!(answer == *b"+OK\r\n", "Redis answers {command} with {:?}", String::from_utf8_lossy(&answer));
+        anyhow::ensure!(
+            answer == *b"+OK\r\n",
+            "Redis answers {command} with {:?}",
+            String::from_utf8_lossy(&answer)
+        );
         Ok(())
     })
 }

@@ -52,7 +52,13 @@ pub(crate) async fn run(setup: &Setup, options: &Options, summary: &mut Summary)
 }
 
 async fn run_restarts(setup: &Setup, options: &Options, cache: Cache) -> anyhow::Result<Report> {
-    let mut deployment = Deployment::start(setup, &format!("restarts-{cache:?}"), cache, options.database_url.as_deref()).await?;
+    let mut deployment = Deployment::start(
+        setup,
+        &format!("restarts-{cache:?}"),
+        cache,
+        options.database_url.as_deref(),
+    )
+    .await?;
     // The restarts are divided among the values of `--cache`.
     let share = options.restarts.div_ceil(u32::try_from(options.cache.len().max(1))?);
     let report = restarts::run(&mut deployment, share).await?;
@@ -60,7 +66,13 @@ async fn run_restarts(setup: &Setup, options: &Options, cache: Cache) -> anyhow:
 }
 
 async fn run_histories(setup: &Setup, options: &Options, cache: Cache) -> anyhow::Result<Report> {
-    let mut deployment = Deployment::start(setup, &format!("histories-{cache:?}"), cache, options.database_url.as_deref()).await?;
+    let mut deployment = Deployment::start(
+        setup,
+        &format!("histories-{cache:?}"),
+        cache,
+        options.database_url.as_deref(),
+    )
+    .await?;
     let report = histories::run(&mut deployment, cache, options.histories, &setup.scratch).await?;
     finish(deployment, report).await
 }

@@ -45,7 +45,10 @@ pub(super) async fn run(deployment: &mut Deployment, restarts: u32) -> anyhow::R
             break;
         }
         if cycle % PROGRESS_EVERY == 0 {
-            say(&format!("restarts: {cycle} of {restarts}, {} requests acknowledged", cycles.rounds.counts.total()));
+            say(&format!(
+                "restarts: {cycle} of {restarts}, {} requests acknowledged",
+                cycles.rounds.counts.total()
+            ));
         }
     }
     cycles.report(deployment, restarts)
@@ -66,7 +69,15 @@ impl Cycles {
         self.during_faults += load.shared.counts.total() - before;
         tokio::time::sleep(histories::random(LOAD_MS)).await;
         if matches!(deployment.database, Database::Started(_)) {
-            self.inject(deployment, if cycle % 4 < 2 { InjectedFault::PostgresKilled } else { InjectedFault::PostgresRestarted }).await?;
+            self.inject(
+                deployment,
+                if cycle % 4 < 2 {
+                    InjectedFault::PostgresKilled
+                } else {
+                    InjectedFault::PostgresRestarted
+                },
+            )
+            .await?;
         }
         self.recover(&load).await?;
         let ops = self.rounds.drained(load).await?;
@@ -75,7 +86,11 @@ impl Cycles {
         self.rounds.check_repeats(reader, cycle).await
     }
 
-    async fn inject(&mut self, deployment: &mut Deployment, fault: InjectedFault) -> anyhow::Result<()> {
+    async fn inject(
+        &mut self,
+        deployment: &mut Deployment,
+        fault: InjectedFault,
+    ) -> anyhow::Result<()> {
         fault.inject(deployment, FAULT_MS).await?;
         *self.injected.entry(fault).or_default() += 1;
         Ok(())
@@ -92,14 +107,26 @@ impl Cycles {
     fn report(mut self, deployment: &Deployment, restarts: u32) -> anyhow::Result<Report> {
         let of = |fault: &InjectedFault| self.injected.get(fault).copied().unwrap_or_default();
         let database = of(&InjectedFault::PostgresKilled) + of(&InjectedFault::PostgresRestarted);
-        if matches!(deployment.database, Database::Started(_)) && database < restarts && self.rounds.faults.is_empty() {
-            self.rounds.faults.push(format!("PostgreSQL was to be restarted {restarts} times, and was {database} times"));
+        if matches!(deployment.database, Database::Started(_))
+            && database < restarts
+            && self.rounds.faults.is_empty()
+        {
+            self.rounds.faults.push(format!(
+                "PostgreSQL was to be restarted {restarts} times, and was {database} times"
+            ));
         }
         if self.during_faults == 0 {
-            self.rounds.faults.push("nothing was acknowledged while something beside PostgreSQL was broken".to_owned());
+            self.rounds.faults.push(
+                "nothing was acknowledged while something beside PostgreSQL was broken".to_owned(),
+            );
         }
-        let injected: Vec<String> = self.injected.iter().map(|(fault, times)| format!("{fault} {times} times")).collect();
-        let since = if matches!(deployment.database, Database::Started(_)) { "PostgreSQL's start" } else { "the end of a fault" };
+        let injected: Vec<String> =
+            self.injected.iter().map(|(fault, times)| format!("{fault} {times} times")).collect();
+        let since = if matches!(deployment.database, Database::Started(_)) {
+            "PostgreSQL's start"
+        } else {
+            "the end of a fault"
+        };
         let counted = format!(
             "{}; all kinds of writes back within {:.2?} of {since}; {}; {} of them while something beside it was broken",
             injected.join(", "),

@@ -45,9 +45,11 @@ pub(super) fn analyse(text: &str) -> Verdict {
                     verdict.syncs += 1;
                 }
             }
-            Event::Ends { call, .. } if is_log(call.target) => {
-                logs.entry(call.target.to_owned()).or_default().written.push(call.arguments.to_owned())
-            }
+            Event::Ends { call, .. } if is_log(call.target) => logs
+                .entry(call.target.to_owned())
+                .or_default()
+                .written
+                .push(call.arguments.to_owned()),
             Event::Begins(call) if call.target.contains("TCP") => match acknowledged(&call) {
                 Some(Acknowledged::Key(key)) => judge_key(&logs, key, &mut verdict),
                 Some(Acknowledged::Batch) => judge_batch(&logs, &mut verdict),
@@ -61,11 +63,17 @@ pub(super) fn analyse(text: &str) -> Verdict {
 
 fn judge_key(logs: &HashMap<String, Log>, key: &str, verdict: &mut Verdict) {
     // The response belongs to the newest write of the key, since there is at most one request per key in flight.
-    let newest = logs.iter().filter_map(|(path, log)| Some((path, log, log.written.iter().rposition(|data| data.contains(key))?)));
+    let newest = logs.iter().filter_map(|(path, log)| {
+        Some((path, log, log.written.iter().rposition(|data| data.contains(key))?))
+    });
     match newest.max_by_key(|(path, _, _)| path.as_str()) {
-        None => verdict.faults.push(format!("{key} was acknowledged, and no write to a log holds it")),
+        None => {
+            verdict.faults.push(format!("{key} was acknowledged, and no write to a log holds it"))
+        }
         Some((path, log, position)) if position >= log.synced => {
-            verdict.faults.push(format!("{key} was acknowledged before a sync of {path} that covers it had ended"));
+            verdict.faults.push(format!(
+                "{key} was acknowledged before a sync of {path} that covers it had ended"
+            ));
         }
         Some(_) => verdict.covered += 1,
     }
@@ -74,7 +82,9 @@ fn judge_key(logs: &HashMap<String, Log>, key: &str, verdict: &mut Verdict) {
 /// The response to a batch names no key. Batches are sent without concurrent requests, so every write must be synced at that time.
 fn judge_batch(logs: &HashMap<String, Log>, verdict: &mut Verdict) {
     match logs.iter().find(|(_, log)| log.written.len() > log.synced) {
-        Some((path, _)) => verdict.faults.push(format!("a batch was acknowledged before a sync of {path} that covers it had ended")),
+        Some((path, _)) => verdict.faults.push(format!(
+            "a batch was acknowledged before a sync of {path} that covers it had ended"
+        )),
         None => verdict.covered += 1,
     }
 }

@@ -29,7 +29,13 @@ const TASKS: usize = 16;
 const WRITES: usize = 20;
 
 pub(crate) async fn run(setup: &Setup) -> anyhow::Result<Report> {
-    match tokio::process::Command::new("strace").args(["-f", "true"]).stdout(Stdio::null()).stderr(Stdio::null()).status().await {
+    match tokio::process::Command::new("strace")
+        .args(["-f", "true"])
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status()
+        .await
+    {
         Ok(status) if status.success() => {}
         Ok(status) => return not_run(format!("strace cannot trace here: {status}")),
         Err(error) => return not_run(format!("strace cannot be started: {error}")),
@@ -45,7 +51,10 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<Report> {
     let verdict = analyse::analyse(&text);
     let mut faults = verdict.faults.clone();
     if verdict.covered + verdict.faults.len() != acknowledged {
-        faults.push(format!("{acknowledged} writes were acknowledged, and the trace shows {}", verdict.covered + verdict.faults.len()));
+        faults.push(format!(
+            "{acknowledged} writes were acknowledged, and the trace shows {}",
+            verdict.covered + verdict.faults.len()
+        ));
     }
     faults.extend(self_test(&text, &verdict));
     let counted = format!(
@@ -59,8 +68,22 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<Report> {
 /// `-D` keeps the server our child process; `-yy` prints paths and sockets.
 fn strace(trace: &Path) -> Vec<OsString> {
     let calls = "trace=write,pwrite64,writev,pwritev,pwritev2,sendto,sendmsg,fsync,fdatasync,sync_file_range,msync";
-    let mut words: Vec<OsString> =
-        ["strace", "-D", "-f", "-ttt", "-yy", "-s", "1048576", "-e", calls, "-e", "signal=none", "-o"].map(OsString::from).into();
+    let mut words: Vec<OsString> = [
+        "strace",
+        "-D",
+        "-f",
+        "-ttt",
+        "-yy",
+        "-s",
+        "1048576",
+        "-e",
+        calls,
+        "-e",
+        "signal=none",
+        "-o",
+    ]
+    .map(OsString::from)
+    .into();
     words.push(trace.as_os_str().to_owned());
     words
 }
@@ -74,7 +97,11 @@ async fn write(client: &Client) -> anyhow::Result<usize> {
         acknowledged += 1;
         if n % 5 == 0 {
             anyhow::ensure!(request::delete(client, &key).await?, "{key} was not there to delete");
-            request::batch(client, &[format!("sync-batch-{n:06}-a"), format!("sync-batch-{n:06}-b")]).await?;
+            request::batch(
+                client,
+                &[format!("sync-batch-{n:06}-a"), format!("sync-batch-{n:06}-b")],
+            )
+            .await?;
             acknowledged += 2;
         }
     }
@@ -104,7 +131,8 @@ fn value(key: &str, length: usize) -> Bytes {
 
 /// A self-test of the check: without the syncs in the trace, every acknowledgement must be a fault.
 fn self_test(text: &str, verdict: &Verdict) -> Option<String> {
-    let without: String = text.lines().filter(|line| !line.contains("sync(")).flat_map(|line| [line, "\n"]).collect();
+    let without: String =
+        text.lines().filter(|line| !line.contains("sync(")).flat_map(|line| [line, "\n"]).collect();
     let doctored = analyse::analyse(&without);
     let found = doctored.faults.len();
     let wanted = verdict.covered + verdict.faults.len();

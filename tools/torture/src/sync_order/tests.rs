@@ -28,7 +28,14 @@ fn an_answer_before_or_without_a_sync_is_found() {
 fn a_sync_of_another_file_or_one_that_failed_does_not_count() {
     assert_eq!(faults(&[WRITE, "10 1.0 fdatasync(8</d/wal/000009.sst>) = 0", ANSWER]), (0, 1));
     assert_eq!(faults(&[WRITE, "10 1.0 fdatasync(8</d/wal/000003.log>) = 0", ANSWER]), (0, 1));
-    assert_eq!(faults(&[WRITE, "10 1.0 fdatasync(9</d/wal/000004.log>) = -1 EIO (Input/output error)", ANSWER]), (0, 1));
+    assert_eq!(
+        faults(&[
+            WRITE,
+            "10 1.0 fdatasync(9</d/wal/000004.log>) = -1 EIO (Input/output error)",
+            ANSWER
+        ]),
+        (0, 1)
+    );
 }
 
 #[test]
@@ -55,7 +62,9 @@ fn errors_and_reads_are_no_acknowledgements() {
 
 #[test]
 fn a_batch_needs_every_write_before_it_to_be_synced() {
-    let answer = ANSWER.replace("KV-Key: key-a-", "ETag: 1").replace("{}", r#"{\"count\":2,\"revision\":7}"#);
+    let answer = ANSWER
+        .replace("KV-Key: key-a-", "ETag: 1")
+        .replace("{}", r#"{\"count\":2,\"revision\":7}"#);
     assert_eq!(faults(&[WRITE, SYNC, &answer]), (1, 0));
     assert_eq!(faults(&[WRITE, &answer, SYNC]), (0, 1));
     assert_eq!(faults(&[WRITE, SYNC, WRITE, &answer]), (0, 1));

@@ -25,7 +25,8 @@ pub(super) fn events(text: &str) -> Vec<Event<'_>> {
     let mut events = Vec::new();
     let mut open: HashMap<&str, Call<'_>> = HashMap::new();
     for line in text.lines() {
-        let Some((pid, rest)) = split(line).and_then(|(pid, rest)| Some((pid, split(rest)?.1))) else {
+        let Some((pid, rest)) = split(line).and_then(|(pid, rest)| Some((pid, split(rest)?.1)))
+        else {
             continue;
         };
         if let Some(resumed) = rest.strip_prefix("<... ") {
@@ -56,12 +57,15 @@ fn call(text: &str) -> Option<Call<'_>> {
     let (name, arguments) = text.split_once('(')?;
     let (_, after) = arguments.split_once('<')?;
     // The name of a socket contains "->", so the closing ">" is the one before a comma, a parenthesis or a space.
-    let end =
-        after.match_indices('>').map(|(at, _)| at).find(|at| after.get(at + 1..).is_some_and(|rest| rest.starts_with([',', ')', ' '])));
+    let end = after
+        .match_indices('>')
+        .map(|(at, _)| at)
+        .find(|at| after.get(at + 1..).is_some_and(|rest| rest.starts_with([',', ')', ' '])));
     Some(Call { name, target: after.get(..end.unwrap_or(after.len()))?, arguments })
 }
 
 /// Whether the return value, the last `= n` of the line, is not negative.
 fn succeeded(text: &str) -> bool {
-    text.rsplit_once(" = ").is_some_and(|(_, result)| !result.starts_with('-') && !result.starts_with('?'))
+    text.rsplit_once(" = ")
+        .is_some_and(|(_, result)| !result.starts_with('-') && !result.starts_with('?'))
 }

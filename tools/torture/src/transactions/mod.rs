@@ -52,9 +52,18 @@ impl Transactions {
     /// Starts clients on keys that no other history uses. Each request goes to a random node.
     pub(crate) fn start(clients: &[Client], pause_max: Duration) -> anyhow::Result<Self> {
         let prefix = format!("transactions-{:016x}/", rand::random::<u64>());
-        let keys = (0..KEYS).map(|key| Key::new(&format!("{prefix}{key}"))).collect::<Result<_, _>>()?;
+        let keys =
+            (0..KEYS).map(|key| Key::new(&format!("{prefix}{key}"))).collect::<Result<_, _>>()?;
         let (ended, time, history) = Default::default();
-        let shared = Arc::new(Shared { clients: clients.to_vec(), prefix, keys, pause_max, ended, time, history });
+        let shared = Arc::new(Shared {
+            clients: clients.to_vec(),
+            prefix,
+            keys,
+            pause_max,
+            ended,
+            time,
+            history,
+        });
         let mut tasks = JoinSet::new();
         for _ in 0..TASKS {
             let shared = Arc::clone(&shared);
@@ -65,7 +74,11 @@ impl Transactions {
 
     pub(crate) fn counts(&self) -> TransactionCounts {
         let history = self.shared.history.lock();
-        let commits = history.transactions.iter().filter(|transaction| matches!(transaction.outcome, Outcome::Committed { .. })).count();
+        let commits = history
+            .transactions
+            .iter()
+            .filter(|transaction| matches!(transaction.outcome, Outcome::Committed { .. }))
+            .count();
         TransactionCounts { snapshots: history.snapshots.len(), commits }
     }
 
@@ -73,7 +86,14 @@ impl Transactions {
     pub(crate) async fn judge(mut self, faults: &mut Vec<String>) -> TransactionCounts {
         self.shared.ended.store(true, Ordering::Relaxed);
         while self.tasks.join_next().await.is_some() {}
-        faults.extend(self.shared.history.lock().anomalies().iter().map(|anomaly| format!("{}: {anomaly}", self.shared.prefix)));
+        faults.extend(
+            self.shared
+                .history
+                .lock()
+                .anomalies()
+                .iter()
+                .map(|anomaly| format!("{}: {anomaly}", self.shared.prefix)),
+        );
         self.counts()
     }
 }
@@ -99,30 +119,59 @@ impl Shared {
         let entries: Vec<Entry> = if rand::random() {
             client.read_many(&self.keys).await?.into_iter().flatten().collect()
         } else {
-            let mut pages = client.pages(&PageQuery { prefix: Some(self.prefix.clone()), reverse: rand::random(), ..PageQuery::default() });
+            let mut pages = client.pages(&PageQuery {
+                prefix: Some(self.prefix.clone()),
+                reverse: rand::random(),
+                ..PageQuery::default()
+            });
             let page = pages.next_page().await?.unwrap_or_default();
             anyhow::ensure!(pages.next_page().await?.is_none(), "two pages are two snapshots");
             page
         };
         let version = |entry: &Entry| {
-            let writer = entry.value.as_deref().and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
+            let writer = entry
+                .value
+                .as_deref()
+                .and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
             Version { revision: entry.revision.0, writer }
         };
-        Ok(self.keys.iter().map(|key| entries.iter().find(|entry| entry.key == *key).map(version).unwrap_or_default()).collect())
+        Ok(self
+            .keys
+            .iter()
+            .map(|key| {
+                entries.iter().find(|entry| entry.key == *key).map(version).unwrap_or_default()
+            })
+            .collect())
     }
 
     /// Writes one key blindly and one on a condition, and checks a third.
     async fn commit(&self, snapshot: &Snapshot) {
-        let mut seen: Vec<(usize, u64)> = snapshot.versions.iter().map(|version| version.revision).enumerate().collect();
+        let mut seen: Vec<(usize, u64)> =
+            snapshot.versions.iter().map(|version| version.revision).enumerate().collect();
         seen.shuffle(&mut rand::rng());
-        let (Some(&[(blind, _), written, checked]), Ok(client)) = (seen.first_chunk(), self.client()) else { return };
+        let (Some(&[(blind, _), written, checked]), Ok(client)) =
+            (seen.first_chunk(), self.client())
+        else {
+            return;
+        };
         let id = {
             let transactions = &mut self.history.lock().transactions;
             let (writes, conditions) = (vec![blind, written.0], vec![written, checked]);
-            transactions.push(Transaction { invoked: self.now(), writes, conditions, outcome: Outcome::Unknown });
+            transactions.push(Transaction {
+                invoked: self.now(),
+                writes,
+                conditions,
+                outcome: Outcome::Unknown,
+            });
             transactions.len() - 1
         };
-        let condition = |revision| if revision == 0 { "\"if_none_match\":\"*\"".to_owned() } else { format!("\"if_match\":{revision}") };
+        let condition = |revision| {
+            if revision == 0 {
+                "\"if_none_match\":\"*\"".to_owned()
+            } else {
+                format!("\"if_match\":{revision}")
+            }
+        };
         let mut items = EncodedItems::default();
         for (key, members) in [
             (blind, format!("\"value\":\"{id}\"")),
@@ -131,11 +180,17 @@ impl Shared {
         ] {
             items.push(format!("{{\"key\":\"{}{key}\",{members}}}", self.prefix).as_bytes());
         }
-        let outcome = match tokio::time::timeout(ANSWER_MAX, client.batch_encoded(&items, None)).await {
-            Ok(Ok(answer)) => Outcome::Committed { revision: answer.revision.unwrap_or_default().0, returned: self.now() },
-            Ok(Err(error)) if ClientError::outcome(&error) == WriteOutcome::NotApplied => Outcome::Aborted,
-            Ok(Err(_)) | Err(_) => Outcome::Unknown,
-        };
+        let outcome =
+            match tokio::time::timeout(ANSWER_MAX, client.batch_encoded(&items, None)).await {
+                Ok(Ok(answer)) => Outcome::Committed {
+                    revision: answer.revision.unwrap_or_default().0,
+                    returned: self.now(),
+                },
+                Ok(Err(error)) if ClientError::outcome(&error) == WriteOutcome::NotApplied => {
+                    Outcome::Aborted
+                }
+                Ok(Err(_)) | Err(_) => Outcome::Unknown,
+            };
         if let Some(transaction) = self.history.lock().transactions.get_mut(id) {
             transaction.outcome = outcome;
         }

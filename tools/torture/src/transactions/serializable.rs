@@ -51,14 +51,22 @@ impl History {
         let mut anomalies = Vec::new();
         let commits = self.commits(&mut anomalies);
         // What a client knew at a moment: the time of a response, and the highest revision in it.
-        let acknowledged = self.transactions.iter().filter_map(|transaction| match transaction.outcome {
-            Outcome::Committed { revision, returned } => Some((returned, revision)),
-            Outcome::Aborted | Outcome::Unknown => None,
-        });
-        let responses: Vec<_> =
-            acknowledged.chain(self.snapshots.iter().map(|snapshot| (snapshot.returned, snapshot.revision()))).collect();
-        let known_at =
-            |time: u64| responses.iter().filter(|(returned, _)| *returned < time).map(|(_, revision)| *revision).max().unwrap_or(0);
+        let acknowledged =
+            self.transactions.iter().filter_map(|transaction| match transaction.outcome {
+                Outcome::Committed { revision, returned } => Some((returned, revision)),
+                Outcome::Aborted | Outcome::Unknown => None,
+            });
+        let responses: Vec<_> = acknowledged
+            .chain(self.snapshots.iter().map(|snapshot| (snapshot.returned, snapshot.revision())))
+            .collect();
+        let known_at = |time: u64| {
+            responses
+                .iter()
+                .filter(|(returned, _)| *returned < time)
+                .map(|(_, revision)| *revision)
+                .max()
+                .unwrap_or(0)
+        };
         for snapshot in &self.snapshots {
             let (revision, known) = (snapshot.revision(), known_at(snapshot.invoked));
             if revision < known {
@@ -73,10 +81,15 @@ impl History {
                 }
             }
         }
-        for (&revision, transaction) in commits.iter().filter_map(|(revision, id)| Some((revision, self.transactions.get(*id)?))) {
+        for (&revision, transaction) in commits
+            .iter()
+            .filter_map(|(revision, id)| Some((revision, self.transactions.get(*id)?)))
+        {
             let known = known_at(transaction.invoked);
             if revision <= known {
-                anomalies.push(format!("a commit got revision {revision}, and {known} was known before it began"));
+                anomalies.push(format!(
+                    "a commit got revision {revision}, and {known} was known before it began"
+                ));
             }
             for &(key, expected) in &transaction.conditions {
                 let latest = self.latest(&commits, key, revision.saturating_sub(1));
@@ -90,20 +103,36 @@ impl History {
     }
 
     fn commits(&self, anomalies: &mut Vec<String>) -> Commits {
-        let acknowledged = self.transactions.iter().enumerate().filter_map(|(id, transaction)| match transaction.outcome {
-            Outcome::Committed { revision, .. } => Some(Version { revision, writer: Some(id) }),
-            Outcome::Aborted | Outcome::Unknown => None,
-        });
-        let shown = self.snapshots.iter().flat_map(|snapshot| &snapshot.versions).filter(|version| version.revision > 0).copied();
+        let acknowledged =
+            self.transactions.iter().enumerate().filter_map(|(id, transaction)| match transaction
+                .outcome
+            {
+                Outcome::Committed { revision, .. } => Some(Version { revision, writer: Some(id) }),
+                Outcome::Aborted | Outcome::Unknown => None,
+            });
+        let shown = self
+            .snapshots
+            .iter()
+            .flat_map(|snapshot| &snapshot.versions)
+            .filter(|version| version.revision > 0)
+            .copied();
         let (mut commits, mut revisions) = (Commits::new(), BTreeMap::new());
         for Version { revision, writer } in acknowledged.chain(shown) {
-            let may_commit = |id: &usize| self.transactions.get(*id).is_some_and(|transaction| transaction.outcome != Outcome::Aborted);
+            let may_commit = |id: &usize| {
+                self.transactions
+                    .get(*id)
+                    .is_some_and(|transaction| transaction.outcome != Outcome::Aborted)
+            };
             let Some(id) = writer.filter(may_commit) else {
                 anomalies.push(format!("aborted read: revision {revision} has the value of {writer:?}, which was refused or never sent"));
                 continue;
             };
-            if *commits.entry(revision).or_insert(id) != id || *revisions.entry(id).or_insert(revision) != revision {
-                anomalies.push(format!("revision {revision} and transaction {id} do not belong to each other alone"));
+            if *commits.entry(revision).or_insert(id) != id
+                || *revisions.entry(id).or_insert(revision) != revision
+            {
+                anomalies.push(format!(
+                    "revision {revision} and transaction {id} do not belong to each other alone"
+                ));
             }
         }
         commits
@@ -111,8 +140,14 @@ impl History {
 
     /// The revision of a key after the commits up to a revision.
     fn latest(&self, commits: &Commits, key: usize, revision: u64) -> u64 {
-        let writes = |id: usize| self.transactions.get(id).is_some_and(|transaction| transaction.writes.contains(&key));
-        commits.range(..=revision).rev().find(|(_, id)| writes(**id)).map_or(0, |(revision, _)| *revision)
+        let writes = |id: usize| {
+            self.transactions.get(id).is_some_and(|transaction| transaction.writes.contains(&key))
+        };
+        commits
+            .range(..=revision)
+            .rev()
+            .find(|(_, id)| writes(**id))
+            .map_or(0, |(revision, _)| *revision)
     }
 }
 
@@ -130,32 +165,50 @@ mod tests {
     /// A transaction from time 0 to 10.
     fn committed(revision: u64, writes: &[usize], conditions: &[(usize, u64)]) -> Transaction {
         let outcome = Outcome::Committed { revision, returned: 10 };
-        Transaction { invoked: 0, writes: writes.to_vec(), conditions: conditions.to_vec(), outcome }
+        Transaction {
+            invoked: 0,
+            writes: writes.to_vec(),
+            conditions: conditions.to_vec(),
+            outcome,
+        }
     }
 
     /// Transaction `n` has revision `n + 1`.
     fn snapshot(invoked: u64, revisions: [usize; 2]) -> Snapshot {
-        let version = |revision: usize| Version { revision: revision as u64, writer: revision.checked_sub(1) };
+        let version = |revision: usize| Version {
+            revision: revision as u64,
+            writer: revision.checked_sub(1),
+        };
         Snapshot { invoked, returned: invoked + 5, versions: revisions.map(version).to_vec() }
     }
 
     fn anomalies(transactions: &[Transaction], snapshots: &[Snapshot]) -> String {
-        History { transactions: transactions.to_vec(), snapshots: snapshots.to_vec() }.anomalies().join("; ")
+        History { transactions: transactions.to_vec(), snapshots: snapshots.to_vec() }
+            .anomalies()
+            .join("; ")
     }
 
     #[test]
     fn a_serial_history_passes_also_where_a_response_is_lost() {
         let unanswered = Transaction { outcome: Outcome::Unknown, ..committed(2, &[1], &[(0, 1)]) };
         let transactions = [committed(1, &[0, 1], &[(0, 0)]), unanswered];
-        assert_eq!(anomalies(&transactions, &[snapshot(1, [0, 0]), snapshot(11, [1, 1]), snapshot(20, [1, 2])]), "");
+        assert_eq!(
+            anomalies(
+                &transactions,
+                &[snapshot(1, [0, 0]), snapshot(11, [1, 1]), snapshot(20, [1, 2])]
+            ),
+            ""
+        );
     }
 
     #[test]
     fn each_anomaly_is_named() {
-        let (both, apart) = ([committed(1, &[0, 1], &[])], [committed(1, &[0], &[]), committed(2, &[1], &[])]);
+        let (both, apart) =
+            ([committed(1, &[0, 1], &[])], [committed(1, &[0], &[]), committed(2, &[1], &[])]);
         let skew = [committed(1, &[0], &[(1, 0)]), committed(2, &[1], &[(0, 0)])];
         let aborted = [Transaction { outcome: Outcome::Aborted, ..committed(1, &[0, 1], &[]) }];
-        let late = [Transaction { invoked: 11, ..committed(1, &[0], &[]) }, committed(2, &[1], &[])];
+        let late =
+            [Transaction { invoked: 11, ..committed(1, &[0], &[]) }, committed(2, &[1], &[])];
         for (found, expected) in [
             (anomalies(&both, &[snapshot(1, [1, 0])]), "fractured read"),
             (anomalies(&apart, &[snapshot(1, [1, 0]), snapshot(1, [0, 2])]), "fractured read"),
@@ -163,7 +216,10 @@ mod tests {
             (anomalies(&skew, &[]), "write skew"),
             (anomalies(&aborted, &[snapshot(1, [1, 1])]), "aborted read"),
             (anomalies(&late, &[]), "a commit got revision 1"),
-            (anomalies(&[committed(1, &[0], &[]), committed(1, &[1], &[])], &[]), "do not belong to each other"),
+            (
+                anomalies(&[committed(1, &[0], &[]), committed(1, &[1], &[])], &[]),
+                "do not belong to each other",
+            ),
         ] {
             assert!(found.contains(expected), "expected {expected:?}, found {found:?}");
         }

@@ -26,7 +26,9 @@ impl History<'_> {
     pub(crate) fn check_now(&self, now: Option<&ReadEntry>, faults: &mut Vec<Fault>) {
         match now {
             None => self.check_absent(faults),
-            Some(entry) if self.old().is_some_and(|old| old.revision == entry.revision) => self.check_unchanged(entry, faults),
+            Some(entry) if self.old().is_some_and(|old| old.revision == entry.revision) => {
+                self.check_unchanged(entry, faults)
+            }
             Some(entry) => self.check_new(entry, faults),
         }
     }
@@ -44,17 +46,29 @@ impl History<'_> {
         self.requests
             .iter()
             .filter(|request| matches!(request.change(), Some(Change::Put { .. })))
-            .filter_map(|request| self.revisions.get(&request.op.id).map(|revision| (request, *revision)))
+            .filter_map(|request| {
+                self.revisions.get(&request.op.id).map(|revision| (request, *revision))
+            })
     }
 
     /// Verifies a key that has the same revision as before.
     fn check_unchanged(&self, entry: &ReadEntry, faults: &mut Vec<Fault>) {
         if self.old().is_some_and(|old| old.value != entry.value) {
-            faults.push(self.fault(FaultKind::Corrupt, format!("revision {} has other bytes than before", entry.revision)));
+            faults.push(self.fault(
+                FaultKind::Corrupt,
+                format!("revision {} has other bytes than before", entry.revision),
+            ));
         }
         self.check_superseded(entry.revision, faults);
-        if let Some(delete) = self.requests.iter().find(|request| request.is_delete() && request.completed().is_some()) {
-            let detail = format!("deleted by operation {}, and there is the value from before", delete.op.id);
+        if let Some(delete) = self
+            .requests
+            .iter()
+            .find(|request| request.is_delete() && request.completed().is_some())
+        {
+            let detail = format!(
+                "deleted by operation {}, and there is the value from before",
+                delete.op.id
+            );
             faults.push(self.fault(FaultKind::Resurrected, detail));
         }
     }
@@ -67,13 +81,26 @@ impl History<'_> {
         };
         let id = author.op.id;
         if author.op.value(author.item).as_ref() != Some(&entry.value) {
-            faults.push(self.fault(FaultKind::Corrupt, format!("the bytes are not those of operation {id}")));
+            faults.push(
+                self.fault(
+                    FaultKind::Corrupt,
+                    format!("the bytes are not those of operation {id}"),
+                ),
+            );
         }
         if matches!(author.op.answer, Answer::NotApplied) {
-            faults.push(self.fault(FaultKind::NotAppliedIsThere, format!("operation {id} was answered as not applied")));
+            faults.push(self.fault(
+                FaultKind::NotAppliedIsThere,
+                format!("operation {id} was answered as not applied"),
+            ));
         }
-        if let Some(highest) = self.before.highest.get(self.name).filter(|highest| **highest >= entry.revision) {
-            faults.push(self.fault(FaultKind::Revision, format!("revision {} after {highest}", entry.revision)));
+        if let Some(highest) =
+            self.before.highest.get(self.name).filter(|highest| **highest >= entry.revision)
+        {
+            faults.push(self.fault(
+                FaultKind::Revision,
+                format!("revision {} after {highest}", entry.revision),
+            ));
         }
         self.check_superseded(entry.revision, faults);
         self.check_not_deleted(author, faults);
@@ -88,17 +115,27 @@ impl History<'_> {
     fn unknown_author(&self, entry: &ReadEntry) -> Fault {
         match value::author(&entry.value) {
             // The outcome of every request that could have written it was settled by an earlier check.
-            Some((op, _)) => {
-                self.fault(FaultKind::Resurrected, format!("operation {op} of an earlier time is there, as revision {}", entry.revision))
-            }
-            None => self.fault(FaultKind::Corrupt, format!("revision {} was written by nobody", entry.revision)),
+            Some((op, _)) => self.fault(
+                FaultKind::Resurrected,
+                format!(
+                    "operation {op} of an earlier time is there, as revision {}",
+                    entry.revision
+                ),
+            ),
+            None => self.fault(
+                FaultKind::Corrupt,
+                format!("revision {} was written by nobody", entry.revision),
+            ),
         }
     }
 
     /// Finds lost writes: no known write may have a greater revision than the current one.
     fn check_superseded(&self, revision: u64, faults: &mut Vec<Fault>) {
         for (request, later) in self.puts().filter(|(_, later)| *later > revision) {
-            faults.push(self.missing(request, format!("its revision {later} is later than {revision}, which is there")));
+            faults.push(self.missing(
+                request,
+                format!("its revision {later} is later than {revision}, which is there"),
+            ));
         }
     }
 
@@ -106,15 +143,22 @@ impl History<'_> {
         let Some(completed) = author.completed() else {
             return;
         };
-        let after = |request: &&Request<'_>| request.is_delete() && request.completed().is_some() && request.op.invoked > completed;
+        let after = |request: &&Request<'_>| {
+            request.is_delete() && request.completed().is_some() && request.op.invoked > completed
+        };
         if let Some(delete) = self.requests.iter().find(after) {
-            let detail = format!("operation {} was deleted by operation {}, and is there", author.op.id, delete.op.id);
+            let detail = format!(
+                "operation {} was deleted by operation {}, and is there",
+                author.op.id, delete.op.id
+            );
             faults.push(self.fault(FaultKind::Resurrected, detail));
         }
     }
 
     fn check_not_expired(&self, author: &Request<'_>, faults: &mut Vec<Fault>) {
-        let (Some(Change::Put { ttl: Some(ttl), .. }), Answer::Applied { completed_at, .. }) = (author.change(), author.op.answer) else {
+        let (Some(Change::Put { ttl: Some(ttl), .. }), Answer::Applied { completed_at, .. }) =
+            (author.change(), author.op.answer)
+        else {
             return;
         };
         // The key was read at the start of the reading or later.
@@ -122,7 +166,10 @@ impl History<'_> {
         if age > ttl + EXPIRY_SLACK {
             faults.push(self.fault(
                 FaultKind::Resurrected,
-                format!("operation {} is there {age:?} after its answer, with a life of {ttl:?}", author.op.id),
+                format!(
+                    "operation {} is there {age:?} after its answer, with a life of {ttl:?}",
+                    author.op.id
+                ),
             ));
         }
     }
@@ -131,11 +178,19 @@ impl History<'_> {
     fn check_absent(&self, faults: &mut Vec<Fault>) {
         let removed = self.requests.iter().any(|request| request.may_remove(self.during.ended));
         if let Some(old) = self.old().filter(|old| !removed && !old.expires) {
-            faults.push(self.fault(FaultKind::Lost, format!("revision {} was there before, and nothing removed it", old.revision)));
+            faults.push(self.fault(
+                FaultKind::Lost,
+                format!("revision {} was there before, and nothing removed it", old.revision),
+            ));
         }
         for (put, revision) in self.puts() {
             if !self.requests.iter().any(|request| self.explains_absence(request, put, revision)) {
-                faults.push(self.missing(put, format!("revision {revision} is gone, and nothing removed it")));
+                faults.push(
+                    self.missing(
+                        put,
+                        format!("revision {revision} is gone, and nothing removed it"),
+                    ),
+                );
             }
         }
     }
@@ -152,7 +207,11 @@ impl History<'_> {
     }
 
     fn missing(&self, request: &Request<'_>, detail: String) -> Fault {
-        let kind = if matches!(request.op.answer, Answer::Unknown) { FaultKind::PartialBatch } else { FaultKind::Lost };
+        let kind = if matches!(request.op.answer, Answer::Unknown) {
+            FaultKind::PartialBatch
+        } else {
+            FaultKind::Lost
+        };
         self.fault(kind, format!("operation {}: {detail}", request.op.id))
     }
 }
@@ -176,7 +235,9 @@ impl Request<'_> {
 
     /// Whether the request may have left the key absent by this time: a delete, or a put that may have expired.
     fn may_remove(&self, by: Instant) -> bool {
-        let expired = |ttl: Duration| ttl < SHORT_LIFE && by.saturating_duration_since(self.op.invoked_at) >= ttl;
+        let expired = |ttl: Duration| {
+            ttl < SHORT_LIFE && by.saturating_duration_since(self.op.invoked_at) >= ttl
+        };
         match (self.op.answer, self.change()) {
             (Answer::NotApplied, _) | (_, None | Some(Change::Put { ttl: None, .. })) => false,
             (_, Some(Change::Delete)) => true,

@@ -20,10 +20,18 @@ use crate::journal::{self, Answer, Op};
 use crate::value;
 
 /// Compares the current state with the state before and all requests since.
-pub(crate) fn verify(before: &Baseline, ops: &[Op], now: &Contents, during: ReadInterval) -> Vec<Fault> {
+pub(crate) fn verify(
+    before: &Baseline,
+    ops: &[Op],
+    now: &Contents,
+    during: ReadInterval,
+) -> Vec<Fault> {
     let mut faults = Vec::new();
     let revisions = known_revisions(before, ops, now, &mut faults);
-    let keys: BTreeSet<&str> = journal::keys(ops).into_iter().chain(before.contents.keys().chain(now.keys()).map(String::as_str)).collect();
+    let keys: BTreeSet<&str> = journal::keys(ops)
+        .into_iter()
+        .chain(before.contents.keys().chain(now.keys()).map(String::as_str))
+        .collect();
     let by_key = by_key(ops);
     for name in keys {
         let requests = by_key.get(name).map_or(&[][..], Vec::as_slice);
@@ -44,7 +52,12 @@ fn by_key(ops: &[Op]) -> BTreeMap<&str, Vec<Request<'_>>> {
     by_key
 }
 
-fn known_revisions(before: &Baseline, ops: &[Op], now: &Contents, faults: &mut Vec<Fault>) -> Revisions {
+fn known_revisions(
+    before: &Baseline,
+    ops: &[Op],
+    now: &Contents,
+    faults: &mut Vec<Fault>,
+) -> Revisions {
     let answered = ops.iter().filter_map(|op| match op.answer {
         Answer::Applied { revision: Some(revision), .. } => Some((op.id, revision)),
         _ => None,
@@ -53,12 +66,16 @@ fn known_revisions(before: &Baseline, ops: &[Op], now: &Contents, faults: &mut V
     let here: BTreeSet<u64> = ops.iter().map(|op| op.id).collect();
     for (key, entry) in now {
         let old = before.contents.get(key).is_some_and(|old| old.revision == entry.revision);
-        let Some((op, _)) = value::author(&entry.value).filter(|(op, _)| !old && here.contains(op)) else {
+        let Some((op, _)) = value::author(&entry.value).filter(|(op, _)| !old && here.contains(op))
+        else {
             continue;
         };
         let known = *revisions.entry(op).or_insert(entry.revision);
         if known != entry.revision {
-            let detail = format!("operation {op} has revision {} here and revision {known} elsewhere or in its answer", entry.revision);
+            let detail = format!(
+                "operation {op} has revision {} here and revision {known} elsewhere or in its answer",
+                entry.revision
+            );
             faults.push(Fault { kind: FaultKind::Revision, key: key.clone(), detail });
         }
     }

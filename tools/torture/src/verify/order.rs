@@ -11,7 +11,13 @@ pub(super) fn check(key: &History<'_>, faults: &mut Vec<Fault>) {
         .puts()
         .filter_map(|(request, revision)| {
             let op = request.op;
-            request.completed().map(|completed| Put { op: op.id, revision, if_match: op.if_match, invoked: op.invoked, completed })
+            request.completed().map(|completed| Put {
+                op: op.id,
+                revision,
+                if_match: op.if_match,
+                invoked: op.invoked,
+                completed,
+            })
         })
         .collect();
     puts.sort_by_key(|put| put.revision);
@@ -31,13 +37,18 @@ struct Put {
 fn check_grows(key: &History<'_>, puts: &[Put], faults: &mut Vec<Fault>) {
     let highest = key.before.highest.get(key.name).copied().unwrap_or_default();
     if let Some(put) = puts.first().filter(|put| put.revision <= highest) {
-        faults
-            .push(key.fault(FaultKind::Revision, format!("operation {} was answered revision {}, after {highest}", put.op, put.revision)));
+        faults.push(key.fault(
+            FaultKind::Revision,
+            format!("operation {} was answered revision {}, after {highest}", put.op, put.revision),
+        ));
     }
     let mut earliest_end = u64::MAX;
     for put in puts.iter().rev() {
         if earliest_end < put.invoked {
-            let detail = format!("operation {} has revision {}, less than that of one answered before it began", put.op, put.revision);
+            let detail = format!(
+                "operation {} has revision {}, less than that of one answered before it began",
+                put.op, put.revision
+            );
             faults.push(key.fault(FaultKind::Revision, detail));
         }
         earliest_end = earliest_end.min(put.completed);
@@ -46,9 +57,13 @@ fn check_grows(key: &History<'_>, puts: &[Put], faults: &mut Vec<Fault>) {
         if let [first, second] = pair
             && first.revision == second.revision
         {
-            faults.push(
-                key.fault(FaultKind::Revision, format!("operations {} and {} share revision {}", first.op, second.op, first.revision)),
-            );
+            faults.push(key.fault(
+                FaultKind::Revision,
+                format!(
+                    "operations {} and {} share revision {}",
+                    first.op, second.op, first.revision
+                ),
+            ));
         }
     }
 }
@@ -60,7 +75,10 @@ fn check_conditions(key: &History<'_>, puts: &[Put], faults: &mut Vec<Fault>) {
         if let (Some(expected), Some(between)) = (put.if_match, previous)
             && between > expected
         {
-            let detail = format!("operation {} asked for revision {expected}, and was applied after {between}", put.op);
+            let detail = format!(
+                "operation {} asked for revision {expected}, and was applied after {between}",
+                put.op
+            );
             faults.push(key.fault(FaultKind::Condition, detail));
         }
         previous = Some(put.revision);

@@ -20,17 +20,39 @@ struct History {
 
 impl History {
     fn new() -> History {
-        History { before: Baseline::default(), ops: Vec::new(), now: Contents::new(), start: Instant::now(), time: 0 }
+        History {
+            before: Baseline::default(),
+            ops: Vec::new(),
+            now: Contents::new(),
+            start: Instant::now(),
+            time: 0,
+        }
     }
 
-    fn op(&mut self, id: u64, keys: &[&str], change: Change, answer: Option<Option<u64>>) -> &mut Op {
+    fn op(
+        &mut self,
+        id: u64,
+        keys: &[&str],
+        change: Change,
+        answer: Option<Option<u64>>,
+    ) -> &mut Op {
         self.time += 2;
         let answer = match answer {
-            Some(revision) => Answer::Applied { revision, completed: self.time + 1, completed_at: self.start },
+            Some(revision) => {
+                Answer::Applied { revision, completed: self.time + 1, completed_at: self.start }
+            }
             None => Answer::Unknown,
         };
         let writes = keys.iter().map(|key| Write { key: (*key).to_owned(), change }).collect();
-        let op = Op { id, writes, if_match: None, idempotency: None, invoked: self.time, invoked_at: self.start, answer };
+        let op = Op {
+            id,
+            writes,
+            if_match: None,
+            idempotency: None,
+            invoked: self.time,
+            invoked_at: self.start,
+            answer,
+        };
         self.ops.push(op);
         self.ops.last_mut().unwrap()
     }
@@ -44,7 +66,10 @@ impl History {
     }
 
     fn sees(&mut self, key: &str, id: u64, item: usize, revision: u64) {
-        self.now.insert(key.to_owned(), ReadEntry { revision, value: value::value(id, item, 50), expires: false });
+        self.now.insert(
+            key.to_owned(),
+            ReadEntry { revision, value: value::value(id, item, 50), expires: false },
+        );
     }
 
     /// Completes a check: the next one starts from the current contents.
@@ -58,7 +83,12 @@ impl History {
     }
 
     fn faults_read_between(&self, began: Duration, ended: Duration) -> Vec<Fault> {
-        verify(&self.before, &self.ops, &self.now, ReadInterval { began: self.start + began, ended: self.start + ended })
+        verify(
+            &self.before,
+            &self.ops,
+            &self.now,
+            ReadInterval { began: self.start + began, ended: self.start + ended },
+        )
     }
 
     fn assert_good(&self) {
@@ -67,7 +97,10 @@ impl History {
 
     fn assert_bad(&self, kind: FaultKind) {
         let faults = self.faults(Duration::ZERO);
-        assert!(faults.iter().any(|fault| fault.kind == kind), "{kind:?} was not found, only {faults:?}");
+        assert!(
+            faults.iter().any(|fault| fault.kind == kind),
+            "{kind:?} was not found, only {faults:?}"
+        );
     }
 }
 
@@ -146,7 +179,8 @@ fn a_delete_of_an_entry_from_before_that_is_back_is_found() {
 #[test]
 fn a_put_that_ran_beside_a_delete_may_win_or_lose() {
     let mut history = History::new();
-    history.put(1, "a", 10).answer = Answer::Applied { revision: Some(10), completed: 9, completed_at: Instant::now() };
+    history.put(1, "a", 10).answer =
+        Answer::Applied { revision: Some(10), completed: 9, completed_at: Instant::now() };
     history.delete(2, "a");
     history.assert_good();
     history.sees("a", 1, 0, 10);
@@ -233,13 +267,21 @@ fn a_condition_met_twice_is_found() {
 #[test]
 fn expiry_explains_absence_in_time_and_no_sooner() {
     let mut history = History::new();
-    history.op(1, &["a"], Change::Put { length: 50, ttl: Some(Duration::from_secs(1)) }, Some(Some(10)));
+    history.op(
+        1,
+        &["a"],
+        Change::Put { length: 50, ttl: Some(Duration::from_secs(1)) },
+        Some(Some(10)),
+    );
     assert!(!history.faults(Duration::ZERO).is_empty(), "gone before its time");
     assert_eq!(history.faults(Duration::from_secs(1)), []);
     history.sees("a", 1, 0, 10);
     assert_eq!(history.faults(Duration::from_secs(1)), []);
     let faults = history.faults(Duration::from_secs(4));
-    assert!(faults.iter().any(|fault| fault.kind == FaultKind::Resurrected), "there after its time: {faults:?}");
+    assert!(
+        faults.iter().any(|fault| fault.kind == FaultKind::Resurrected),
+        "there after its time: {faults:?}"
+    );
 }
 
 /// On a busy machine, reading the store takes long enough for keys to expire meanwhile.
@@ -247,9 +289,17 @@ fn expiry_explains_absence_in_time_and_no_sooner() {
 fn a_key_that_expires_while_the_store_is_read_is_not_lost() {
     let mut history = History::new();
     history.put(1, "a", 1);
-    history.op(2, &["a"], Change::Put { length: 50, ttl: Some(Duration::from_secs(1)) }, Some(Some(2)));
+    history.op(
+        2,
+        &["a"],
+        Change::Put { length: 50, ttl: Some(Duration::from_secs(1)) },
+        Some(Some(2)),
+    );
     let (before, at) = (Duration::from_millis(900), Duration::from_millis(1_100));
     assert_eq!(history.faults_read_between(before, at), []);
     let faults = history.faults_read_between(before, before);
-    assert!(faults.iter().any(|fault| fault.kind == FaultKind::Lost), "it was read before it could expire: {faults:?}");
+    assert!(
+        faults.iter().any(|fault| fault.kind == FaultKind::Lost),
+        "it was read before it could expire: {faults:?}"
+    );
 }

@@ -75,7 +75,12 @@ impl Chooser {
         }
     }
 
-    fn one(&mut self, kind: Kind, lengths: std::ops::Range<usize>, ttl: Option<Duration>) -> Choice {
+    fn one(
+        &mut self,
+        kind: Kind,
+        lengths: std::ops::Range<usize>,
+        ttl: Option<Duration>,
+    ) -> Choice {
         let length = self.random.random_range(lengths);
         let writes = vec![Write { key: self.key(), change: Change::Put { length, ttl } }];
         Choice { kind, writes, if_match: None, idempotency: None }
@@ -100,14 +105,21 @@ impl Chooser {
     fn batch(&mut self, idempotency: Option<String>) -> Choice {
         let count = self.random.random_range(2..=BATCH_MAX);
         let keys: BTreeSet<String> = (0..count).map(|_| self.key()).collect();
-        let mut put = |key| Write { key, change: Change::Put { length: self.random.random_range(20..6_000), ttl: None } };
+        let mut put = |key| Write {
+            key,
+            change: Change::Put { length: self.random.random_range(20..6_000), ttl: None },
+        };
         let writes = keys.into_iter().map(&mut put).collect();
         Choice { kind: Kind::Batch, writes, if_match: None, idempotency }
     }
 
     fn idempotent(&mut self) -> Choice {
         let name = Some(format!("torture-{:032x}", self.random.random::<u128>()));
-        let mut choice = if self.random.random_bool(0.5) { self.batch(name.clone()) } else { self.one(Kind::Idempotent, 20..6_000, None) };
+        let mut choice = if self.random.random_bool(0.5) {
+            self.batch(name.clone())
+        } else {
+            self.one(Kind::Idempotent, 20..6_000, None)
+        };
         choice.kind = Kind::Idempotent;
         choice.idempotency = name;
         choice

@@ -59,7 +59,11 @@ impl Counts {
 
     /// The kinds without a new acknowledgement since `before`.
     pub(crate) fn missing_since(&self, before: &Counts) -> Vec<&'static str> {
-        KINDS.iter().filter(|(kind, _)| self.of(*kind) <= before.of(*kind)).map(|(_, name)| *name).collect()
+        KINDS
+            .iter()
+            .filter(|(kind, _)| self.of(*kind) <= before.of(*kind))
+            .map(|(_, name)| *name)
+            .collect()
     }
 
     /// A snapshot of the counts.

@@ -93,14 +93,18 @@ impl Load {
     pub(crate) async fn drain(mut self) -> anyhow::Result<Arc<Shared>> {
         self.shared.ended.store(true, Ordering::Relaxed);
         let all = async { while self.tasks.join_next().await.is_some() {} };
-        tokio::time::timeout(DRAIN_MAX, all).await.with_context(|| format!("requests without a response after {DRAIN_MAX:?}"))?;
+        tokio::time::timeout(DRAIN_MAX, all)
+            .await
+            .with_context(|| format!("requests without a response after {DRAIN_MAX:?}"))?;
         Ok(self.shared)
     }
 }
 
 impl Shared {
     fn client(&self) -> anyhow::Result<&Client> {
-        self.clients.get(rand::rng().random_range(0..self.clients.len().max(1))).context("a load without nodes")
+        self.clients
+            .get(rand::rng().random_range(0..self.clients.len().max(1)))
+            .context("a load without nodes")
     }
 }
 
@@ -153,8 +157,10 @@ async fn repeat_now(shared: &Shared, op: &Op, revision: u64) {
         if again.replayed && again.revision == revision {
             shared.counts.add(Kind::Repeat, &again);
         } else {
-            let fault =
-                format!("operation {}: answered revision {revision}, its repeat {} (replayed: {})", op.id, again.revision, again.replayed);
+            let fault = format!(
+                "operation {}: answered revision {revision}, its repeat {} (replayed: {})",
+                op.id, again.revision, again.replayed
+            );
             shared.faults.lock().push(fault);
         }
     }
@@ -166,7 +172,10 @@ async fn record_failure(shared: &Shared, op: &Op, error: &ClientError) {
         ClientError::Refused { .. } | ClientError::Untrusted { .. } | ClientError::Address(_) => {
             shared.faults.lock().push(format!("operation {} was refused: {error}", op.id));
         }
-        ClientError::Connect { .. } | ClientError::Interrupted { .. } | ClientError::Failed { .. } | ClientError::BadAnswer(_) => {
+        ClientError::Connect { .. }
+        | ClientError::Interrupted { .. }
+        | ClientError::Failed { .. }
+        | ClientError::BadAnswer(_) => {
             shared.failures.lock().push((op.id, error.status().unwrap_or_default()));
         }
     }

@@ -26,24 +26,46 @@ pub(crate) async fn send(client: &Client, op: &Op) -> Result<Ack, ClientError> {
             let key = key(&write.key)?;
             match write.change {
                 Change::Delete => {
-                    let created = client.delete(&key, &DeleteOptions { condition, idempotency }).await?;
+                    let created =
+                        client.delete(&key, &DeleteOptions { condition, idempotency }).await?;
                     Ok(Ack { revision: 0, created, replayed: false })
                 }
                 Change::Put { .. } => {
-                    let options = PutOptions { ttl: ttl(write.change), condition, idempotency, ..PutOptions::default() };
-                    let answer = client.put(&key, op.value(0).unwrap_or_default(), &options).await?;
-                    Ok(Ack { revision: answer.entry.revision.0, created: answer.created, replayed: answer.replayed })
+                    let options = PutOptions {
+                        ttl: ttl(write.change),
+                        condition,
+                        idempotency,
+                        ..PutOptions::default()
+                    };
+                    let answer =
+                        client.put(&key, op.value(0).unwrap_or_default(), &options).await?;
+                    Ok(Ack {
+                        revision: answer.entry.revision.0,
+                        created: answer.created,
+                        replayed: answer.replayed,
+                    })
                 }
             }
         }
         writes => {
-            let item = |(item, write): (usize, &crate::journal::Write)| -> Result<BatchItem, ClientError> {
-                let value = op.value(item).unwrap_or_default();
-                Ok(BatchItem { key: key(&write.key)?, value, ttl: ttl(write.change), condition: None })
-            };
-            let items: Vec<BatchItem> = writes.iter().enumerate().map(item).collect::<Result<_, _>>()?;
+            let item =
+                |(item, write): (usize, &crate::journal::Write)| -> Result<BatchItem, ClientError> {
+                    let value = op.value(item).unwrap_or_default();
+                    Ok(BatchItem {
+                        key: key(&write.key)?,
+                        value,
+                        ttl: ttl(write.change),
+                        condition: None,
+                    })
+                };
+            let items: Vec<BatchItem> =
+                writes.iter().enumerate().map(item).collect::<Result<_, _>>()?;
             let answer = client.batch(&items, idempotency.as_ref()).await?;
-            Ok(Ack { revision: answer.revision.unwrap_or_default().0, created: false, replayed: answer.replayed })
+            Ok(Ack {
+                revision: answer.revision.unwrap_or_default().0,
+                created: false,
+                replayed: answer.replayed,
+            })
         }
     }
 }
@@ -55,7 +77,14 @@ pub(crate) async fn put(client: &Client, name: &str, value: Bytes) -> Result<(),
 
 /// Puts a batch of short values, without the journal.
 pub(crate) async fn batch(client: &Client, names: &[String]) -> Result<(), ClientError> {
-    let item = |name: &String| Ok(BatchItem { key: key(name)?, value: Bytes::from_static(b"batched"), ttl: None, condition: None });
+    let item = |name: &String| {
+        Ok(BatchItem {
+            key: key(name)?,
+            value: Bytes::from_static(b"batched"),
+            ttl: None,
+            condition: None,
+        })
+    };
     let items: Vec<BatchItem> = names.iter().map(item).collect::<Result<_, ClientError>>()?;
     client.batch(&items, None).await.map(|_| ())
 }
@@ -72,7 +101,8 @@ pub(crate) async fn delete(client: &Client, name: &str) -> Result<bool, ClientEr
 }
 
 fn key(name: &str) -> Result<Key, ClientError> {
-    Key::new(name).map_err(|error| ClientError::BadAnswer(format!("the load made a bad key: {error}")))
+    Key::new(name)
+        .map_err(|error| ClientError::BadAnswer(format!("the load made a bad key: {error}")))
 }
 
 fn ttl(change: Change) -> Option<Ttl> {

@@ -9,8 +9,14 @@ use super::*;
 fn entry(value: impl Into<Bytes>) -> Entry {
     let value = value.into();
     let time = Timestamp::from_micros(1_795_381_200_000_000);
-    let header =
-        Header { version: 1, revision: Revision(42), created_at: time, updated_at: time, expires_at: None, value_len: value.len() as u64 };
+    let header = Header {
+        version: 1,
+        revision: Revision(42),
+        created_at: time,
+        updated_at: time,
+        expires_at: None,
+        value_len: value.len() as u64,
+    };
     Entry::new(Key::new("user:\"1").unwrap(), header, value.into())
 }
 
@@ -29,11 +35,18 @@ fn an_entry_reads_as_the_contract_says() {
 fn the_writer_has_the_members_of_the_wire_type() {
     let mut whole = Entry { media_type: MediaType::new("a/b").ok(), ..entry(vec![0xff]) };
     whole.header.expires_at = Some(whole.header.created_at);
-    let required = WireEntry::MEMBERS.iter().filter(|member| !member.is_optional).map(|member| member.name).collect();
+    let required = WireEntry::MEMBERS
+        .iter()
+        .filter(|member| !member.is_optional)
+        .map(|member| member.name)
+        .collect();
     for (entry, names) in [(whole, WireEntry::NAMES.to_vec()), (entry("Ada"), required)] {
         let mut out = Vec::new();
         write_entry(&mut out, &entry);
-        let read = WireEntry::parse(str::from_utf8(&out).unwrap(), |name, _| Err(format!("{name} is not in the list"))).unwrap();
+        let read = WireEntry::parse(str::from_utf8(&out).unwrap(), |name, _| {
+            Err(format!("{name} is not in the list"))
+        })
+        .unwrap();
         assert_eq!(read.members().map(|(name, _)| name).collect::<Vec<_>>(), names);
     }
 }
@@ -45,7 +58,11 @@ fn times_and_texts_are_written_alike_whatever_way_they_take() {
         let text = format!("before {} after", char::from(byte));
         out.clear();
         write_escaped(&mut out, &text);
-        assert_eq!(format!("\"{}\"", String::from_utf8_lossy(&out)), serde_json::to_string(&text).unwrap(), "byte {byte}");
+        assert_eq!(
+            format!("\"{}\"", String::from_utf8_lossy(&out)),
+            serde_json::to_string(&text).unwrap(),
+            "byte {byte}"
+        );
     }
     let mut updated = entry("Ada");
     updated.header.updated_at = Timestamp::from_micros(1_795_381_200_000_007);
@@ -60,8 +77,13 @@ fn times_and_texts_are_written_alike_whatever_way_they_take() {
 fn a_stream_of_chunks_holds_the_same_as_one_piece() {
     let long_text = "añ\"日本".repeat(40_000);
     let long_bytes: Vec<u8> = (0..200_000_u32).map(|at| (at * 7 + at / 251) as u8).collect();
-    let long_json = Entry { media_type: Some(MediaType::json()), ..entry(format!("[{}1]", "1.10, ".repeat(40_000))) };
-    let lines = [entry("short"), entry(long_text.clone()), entry(long_bytes.clone()), entry(""), long_json].map(Line::Entry);
+    let long_json = Entry {
+        media_type: Some(MediaType::json()),
+        ..entry(format!("[{}1]", "1.10, ".repeat(40_000)))
+    };
+    let lines =
+        [entry("short"), entry(long_text.clone()), entry(long_bytes.clone()), entry(""), long_json]
+            .map(Line::Entry);
     let lines = lines.into_iter().chain([Line::Null, Line::Json(b"{}".to_vec())]).collect();
     let body = lines_body(b"[".to_vec(), lines, b"]".to_vec(), Budget::default().nothing());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -72,6 +94,9 @@ fn a_stream_of_chunks_holds_the_same_as_one_piece() {
     assert_eq!(parsed[2]["encoding"], "base64");
     assert_eq!(STANDARD.decode(parsed[2]["value"].as_str().unwrap()).unwrap(), long_bytes);
     assert_eq!(parsed[3]["value"], "");
-    assert_eq!((parsed[4]["value"].as_array().unwrap().len(), &parsed[4]["content_type"]), (40_001, &"application/json".into()));
+    assert_eq!(
+        (parsed[4]["value"].as_array().unwrap().len(), &parsed[4]["content_type"]),
+        (40_001, &"application/json".into())
+    );
     assert!(parsed[5].is_null() && parsed[6].is_object());
 }

@@ -4,7 +4,13 @@ use super::*;
 use crate::raft::raft_types::log_id;
 
 fn introduction() -> Introduction {
-    let peer = PeerReport { id: 8, url: "n2".into(), is_reachable: true, dial_error: Some("refused".into()), durable: Some(log_id(2, 3)) };
+    let peer = PeerReport {
+        id: 8,
+        url: "n2".into(),
+        is_reachable: true,
+        dial_error: Some("refused".into()),
+        durable: Some(log_id(2, 3)),
+    };
     Introduction {
         id: 7,
         is_member: true,
@@ -27,13 +33,19 @@ fn introduction() -> Introduction {
 
 #[test]
 fn fields_of_a_later_version_are_ignored() {
-    assert_eq!(Introduction::decode(&[&introduction().encode()[..], b"of a later version"].concat()), Ok(introduction()));
+    assert_eq!(
+        Introduction::decode(&[&introduction().encode()[..], b"of a later version"].concat()),
+        Ok(introduction())
+    );
 }
 
 #[test]
 fn version_2_is_read_without_a_sync_delay() {
     let encoded = introduction().encode();
-    assert_eq!(Introduction::decode(&encoded[..encoded.len() - 1]), Ok(Introduction { sync_delay: Duration::ZERO, ..introduction() }));
+    assert_eq!(
+        Introduction::decode(&encoded[..encoded.len() - 1]),
+        Ok(Introduction { sync_delay: Duration::ZERO, ..introduction() })
+    );
 }
 
 #[test]

@@ -35,7 +35,8 @@ impl RaftLog {
             Some(Backlog::Unsynced)
         } else {
             // What is in memory bounds their bytes: a node that catches up would fill its disk with log that it may not delete.
-            (unapplied >= UNAPPLIED_ENTRIES_MAX || unapplied > 0 && !contents.is_recent(applied)).then_some(Backlog::Unapplied)
+            (unapplied >= UNAPPLIED_ENTRIES_MAX || unapplied > 0 && !contents.is_recent(applied))
+                .then_some(Backlog::Unapplied)
         }
     }
 
@@ -47,7 +48,9 @@ impl RaftLog {
     /// Waits until the leader of this term may append. `false` where it never may: its term is over, or its log has failed.
     pub(crate) async fn room_for_leader(&self, term: u64) -> bool {
         let mut progress = self.progress();
-        while self.contents().unsynced_bytes > UNSYNCED_BYTES_MAX && !mutant::is("gathers-unsynced-entries") {
+        while self.contents().unsynced_bytes > UNSYNCED_BYTES_MAX
+            && !mutant::is("gathers-unsynced-entries")
+        {
             if self.term() > term || self.failure().is_some() || progress.changed().await.is_err() {
                 return false;
             }

@@ -73,7 +73,11 @@ fn entry_bytes(entry: &Entry) -> u64 {
 
 impl Contents {
     /// Reads the files. Entries after `applied` come into memory.
-    pub(super) fn read(files: &Files, applied: Option<&LogId>, recent_bytes_max: u64) -> io::Result<Self> {
+    pub(super) fn read(
+        files: &Files,
+        applied: Option<&LogId>,
+        recent_bytes_max: u64,
+    ) -> io::Result<Self> {
         let mut contents = Self { recent_bytes_max, ..Self::default() };
         files.read_all(applied.copied().next_index(), &mut |place, record| {
             (contents.vote, contents.committed) = (record.vote, record.committed);
@@ -107,7 +111,8 @@ impl Contents {
 
     fn note_place(&mut self, first: u64, place: RecordPlace) {
         let is_near = |(_, last): (&u64, &RecordPlace)| {
-            last.place.segment == place.place.segment && place.place.offset < last.place.offset + PLACE_EVERY_BYTES
+            last.place.segment == place.place.segment
+                && place.place.offset < last.place.offset + PLACE_EVERY_BYTES
         };
         if self.places.is_empty() {
             self.deletable = self.deletable.max(place.number.saturating_sub(1));
@@ -176,7 +181,9 @@ impl Contents {
                 self.written = last.log_id.index + 1;
             }
         }
-        while self.recent_bytes > self.recent_bytes_max && self.recent.front().is_some_and(|entry| entry.log_id.index < self.written) {
+        while self.recent_bytes > self.recent_bytes_max
+            && self.recent.front().is_some_and(|entry| entry.log_id.index < self.written)
+        {
             self.drop_oldest();
         }
     }
@@ -185,7 +192,9 @@ impl Contents {
     pub(super) fn purge(&mut self, upto: LogId) -> bool {
         self.purged = self.purged.max(Some(upto));
         // What comes after it may begin within that record.
-        if let Some((first, place)) = self.places.range(..=upto.index + 1).next_back().map(|(first, place)| (*first, *place)) {
+        if let Some((first, place)) =
+            self.places.range(..=upto.index + 1).next_back().map(|(first, place)| (*first, *place))
+        {
             self.deletable = self.deletable.max(place.number.saturating_sub(1));
             self.places = self.places.split_off(&first);
         }
@@ -214,8 +223,12 @@ impl Contents {
 
     /// The index of the first entry. A log that nothing was purged from may begin after 0.
     pub(super) fn first(&self) -> u64 {
-        let found =
-            self.places.first_key_value().map(|(first, _)| *first).into_iter().chain(self.recent.front().map(|entry| entry.log_id.index));
+        let found = self
+            .places
+            .first_key_value()
+            .map(|(first, _)| *first)
+            .into_iter()
+            .chain(self.recent.front().map(|entry| entry.log_id.index));
         if self.purged.is_some() { self.purged.next_index() } else { found.min().unwrap_or(0) }
     }
 
@@ -223,7 +236,10 @@ impl Contents {
     pub(super) fn read_recent(&self, range: &Range<u64>) -> (Range<u64>, Vec<Entry>) {
         let range = range.start..range.end.min(self.last.next_index());
         let first = self.recent.front().map_or(range.end, |entry| entry.log_id.index);
-        let recent = self.recent.iter().skip(usize::try_from(range.start.saturating_sub(first)).unwrap_or(usize::MAX));
+        let recent = self
+            .recent
+            .iter()
+            .skip(usize::try_from(range.start.saturating_sub(first)).unwrap_or(usize::MAX));
         let recent = recent.take_while(|entry| entry.log_id.index < range.end).cloned().collect();
         (range.start..first.min(range.end), recent)
     }
@@ -242,7 +258,12 @@ impl Contents {
             while places.next_if(|(_, place)| place.number <= file.last).is_some() {}
             let earlier_bytes = bytes;
             bytes += file.bytes;
-            Some(LogFile { end: *places.peek()?.0, earlier_bytes, later_bytes: all_bytes - bytes, age: file.closed.elapsed() })
+            Some(LogFile {
+                end: *places.peek()?.0,
+                earlier_bytes,
+                later_bytes: all_bytes - bytes,
+                age: file.closed.elapsed(),
+            })
         })
     }
 
@@ -250,7 +271,10 @@ impl Contents {
     pub(super) fn piece_end(&self, from: u64) -> u64 {
         if self.is_recent(from) {
             let mut bytes = 0;
-            let mut later = self.recent.iter().skip(self.recent.partition_point(|entry| entry.log_id.index < from));
+            let mut later = self
+                .recent
+                .iter()
+                .skip(self.recent.partition_point(|entry| entry.log_id.index < from));
             let last = later.find(|entry| {
                 bytes += entry_bytes(entry);
                 bytes >= PIECE_BYTES
@@ -258,9 +282,19 @@ impl Contents {
             return last.map_or(u64::MAX, |entry| entry.log_id.index + 1);
         }
         let start = self.places.range(..=from).next_back().map(|(_, start)| start.place);
-        let is_far =
-            |place: LogOffset| start.is_none_or(|start| place.segment != start.segment || place.offset >= start.offset + PIECE_BYTES);
-        let far = self.places.range(from + 1..).find(|(_, later)| is_far(later.place)).map(|(index, _)| *index);
-        far.into_iter().chain(self.recent.front().map(|entry| entry.log_id.index)).min().unwrap_or(u64::MAX)
+        let is_far = |place: LogOffset| {
+            start.is_none_or(|start| {
+                place.segment != start.segment || place.offset >= start.offset + PIECE_BYTES
+            })
+        };
+        let far = self
+            .places
+            .range(from + 1..)
+            .find(|(_, later)| is_far(later.place))
+            .map(|(index, _)| *index);
+        far.into_iter()
+            .chain(self.recent.front().map(|entry| entry.log_id.index))
+            .min()
+            .unwrap_or(u64::MAX)
     }
 }

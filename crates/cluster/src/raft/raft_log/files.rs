@@ -39,9 +39,16 @@ impl Files {
     }
 
     /// Gives all records with their places, and of the entries those from this index on.
-    pub(super) fn read_all(&self, from: u64, take: &mut dyn FnMut(RecordPlace, LogRecord)) -> io::Result<()> {
-        let (mut records, mut place, range) = (self.0.records(), LogOffset::default(), from..u64::MAX);
-        while let Some((record, next)) = records.read(place, &mut |record| has_values_of(record, &range))? {
+    pub(super) fn read_all(
+        &self,
+        from: u64,
+        take: &mut dyn FnMut(RecordPlace, LogRecord),
+    ) -> io::Result<()> {
+        let (mut records, mut place, range) =
+            (self.0.records(), LogOffset::default(), from..u64::MAX);
+        while let Some((record, next)) =
+            records.read(place, &mut |record| has_values_of(record, &range))?
+        {
             let number = record.id.number;
             take(RecordPlace { place, number }, decode(&record, &range).map_err(damaged)?);
             place = next;
@@ -50,9 +57,15 @@ impl Files {
     }
 
     /// The entries of a range, between two records. Where one was written several times, since it was truncated in between, the last one counts.
-    pub(super) fn read(&self, range: &Range<u64>, (mut place, before): (LogOffset, Option<u64>)) -> io::Result<Vec<Entry>> {
+    pub(super) fn read(
+        &self,
+        range: &Range<u64>,
+        (mut place, before): (LogOffset, Option<u64>),
+    ) -> io::Result<Vec<Entry>> {
         let (mut records, mut found) = (self.0.records(), Vec::new());
-        while let Some((record, next)) = records.read(place, &mut |record| has_values_of(record, range))? {
+        while let Some((record, next)) =
+            records.read(place, &mut |record| has_values_of(record, range))?
+        {
             if before.is_some_and(|before| record.id.number >= before) {
                 break;
             }
@@ -78,9 +91,17 @@ fn decode(record: &Record, range: &Range<u64>) -> Result<LogRecord, DecodeError>
         FORMAT => {}
         other => return Err(DecodeError::UnknownFormat(other)),
     }
-    let mut decoded = LogRecord { vote: codec::take_vote(heads)?, committed: codec::take_log_id(heads)?, steps: Vec::new() };
+    let mut decoded = LogRecord {
+        vote: codec::take_vote(heads)?,
+        committed: codec::take_log_id(heads)?,
+        steps: Vec::new(),
+    };
     while !heads.is_empty() {
-        let mut step = WrittenStep { previous: codec::take_log_id(heads)?, ids: Vec::new(), entries: Vec::new() };
+        let mut step = WrittenStep {
+            previous: codec::take_log_id(heads)?,
+            ids: Vec::new(),
+            entries: Vec::new(),
+        };
         let (count, first) = (heads.take_varint()?, heads.take_varint()?);
         for index in first..first.saturating_add(count) {
             let entry = EncodedEntry::take(heads, index)?;

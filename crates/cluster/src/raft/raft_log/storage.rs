@@ -48,7 +48,11 @@ struct Purged {
 
 fn check_start(contents: &Contents, range: &Range<u64>) -> io::Result<()> {
     let first = contents.first();
-    if range.start < first && !range.is_empty() { Err(io::Error::other(Purged { first, wanted: range.start })) } else { Ok(()) }
+    if range.start < first && !range.is_empty() {
+        Err(io::Error::other(Purged { first, wanted: range.start }))
+    } else {
+        Ok(())
+    }
 }
 
 impl RaftLog {
@@ -65,11 +69,18 @@ impl RaftLog {
         }
         let places = contents.places_of(&in_files);
         drop(contents);
-        let mut entries = places.map(|places| self.0.files.read(&in_files, places)).transpose()?.unwrap_or_default();
+        let mut entries = places
+            .map(|places| self.0.files.read(&in_files, places))
+            .transpose()?
+            .unwrap_or_default();
         if entries.len() as u64 != in_files.end - in_files.start {
             // A file may have been deleted meanwhile.
             check_start(&self.contents(), range)?;
-            return Err(io::Error::other(format!("entries {} to {} are not in the log's files", in_files.start, in_files.end - 1)));
+            return Err(io::Error::other(format!(
+                "entries {} to {} are not in the log's files",
+                in_files.start,
+                in_files.end - 1
+            )));
         }
         entries.extend(recent);
         Ok(entries)
@@ -81,7 +92,11 @@ impl RaftLog {
     /// The range begins before the log ([`is_purged`]), or the files can't be read.
     pub(crate) fn read_piece(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         let contents = self.contents();
-        let start = if mutant::is("starts-with-a-hole") { range.start.max(contents.first()) } else { range.start };
+        let start = if mutant::is("starts-with-a-hole") {
+            range.start.max(contents.first())
+        } else {
+            range.start
+        };
         let end = range.end.min(contents.piece_end(start));
         drop(contents);
         self.read(&(start..end))
@@ -101,7 +116,10 @@ impl RaftLog {
 
 impl RaftLogReader<Types> for RaftLog {
     /// The library asks for those of a range that are there, and only while it starts.
-    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(&mut self, range: R) -> io::Result<Vec<Entry>> {
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: R,
+    ) -> io::Result<Vec<Entry>> {
         let (range, first) = (bounds(&range), self.contents().first());
         tokio::task::block_in_place(|| self.read(&(range.start.max(first)..range.end)))
     }
@@ -194,7 +212,11 @@ impl RaftLogStorage<Types> for RaftLog {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.change(|contents| {
             if contents.purge(upto) {
-                contents.queue.push(Step { previous: contents.last, entries: Vec::new(), flushed: None });
+                contents.queue.push(Step {
+                    previous: contents.last,
+                    entries: Vec::new(),
+                    flushed: None,
+                });
             }
         })
     }

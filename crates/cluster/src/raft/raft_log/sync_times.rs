@@ -26,8 +26,11 @@ impl SyncTimes {
 
     /// The longer of the running sync's age and a typical recent sync.
     pub(super) fn delay(&self, now: Instant) -> Duration {
-        let recent = |sample: Option<(Instant, Duration)>| sample.filter(|(ended, _)| now - *ended <= SAMPLE_AGE_MAX);
-        let mut lengths = self.samples.map(|sample| recent(sample).map_or(Duration::ZERO, |(_, length)| length));
+        let recent = |sample: Option<(Instant, Duration)>| {
+            sample.filter(|(ended, _)| now - *ended <= SAMPLE_AGE_MAX)
+        };
+        let mut lengths =
+            self.samples.map(|sample| recent(sample).map_or(Duration::ZERO, |(_, length)| length));
         lengths.sort_unstable();
         lengths[SAMPLES / 2].max(self.running_since.map_or(Duration::ZERO, |began| now - began))
     }

@@ -69,8 +69,13 @@ async fn a_log_whose_last_record_is_damaged_or_whose_mark_is_missing_is_refused(
     log.blocking_append(blanks(1, 3..4)).await.expect("written");
     drop(log);
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let files = std::fs::read_dir(dir.path()).expect("a directory").map(|file| file.expect("a file").path());
-    let newest = files.filter(|file| file.extension().is_some_and(|extension| extension == "log")).max().expect("a log file");
+    let files = std::fs::read_dir(dir.path())
+        .expect("a directory")
+        .map(|file| file.expect("a file").path());
+    let newest = files
+        .filter(|file| file.extension().is_some_and(|extension| extension == "log"))
+        .max()
+        .expect("a log file");
     let sound = std::fs::read(&newest).expect("readable");
     let mut damaged = sound.clone();
     *damaged.iter_mut().rfind(|byte| **byte != 0).expect("a record") ^= 1;
@@ -91,9 +96,12 @@ async fn reopened(dir: &Path) -> RaftLog {
 
 /// Waits until the purged files are deleted: a thread does that, also after the log's last handle.
 fn until_one_file(dir: &Path) {
-    let is_log = |file: &std::fs::DirEntry| file.path().extension().is_some_and(|extension| extension == "log");
+    let is_log = |file: &std::fs::DirEntry| {
+        file.path().extension().is_some_and(|extension| extension == "log")
+    };
     let is_one = || Ok(std::fs::read_dir(dir)?.flatten().filter(is_log).count() == 1);
-    kvstore_testkit::wait_until("the earlier files are deleted", Duration::from_secs(30), is_one).expect("in time");
+    kvstore_testkit::wait_until("the earlier files are deleted", Duration::from_secs(30), is_one)
+        .expect("in time");
 }
 
 struct Builder(AtomicUsize, TempDir);
@@ -101,24 +109,37 @@ struct Builder(AtomicUsize, TempDir);
 impl StoreBuilder<Types, RaftLog, StateMachine> for Builder {
     async fn build(&self) -> Result<((), RaftLog, StateMachine), openraft::StorageError<Types>> {
         let dir = self.1.path().join(self.0.fetch_add(1, Ordering::Relaxed).to_string());
-        let (mut log, config) = (None, EmbeddedConfig { memory: MemoryPlan::from_mb(64), ..EmbeddedConfig::new(&dir) });
+        let (mut log, config) =
+            (None, EmbeddedConfig { memory: MemoryPlan::from_mb(64), ..EmbeddedConfig::new(&dir) });
         let engine = RocksEngine::open_member(&config, &mut |of| {
             let opened = open(&of.root.join("raft"));
-            let feed = Arc::new(ChangeFeed::new(Arc::new(opened.clone()), FeedCursor::default(), Budget::default()));
+            let feed = Arc::new(ChangeFeed::new(
+                Arc::new(opened.clone()),
+                FeedCursor::default(),
+                Budget::default(),
+            ));
             log = Some((opened.clone(), Arc::clone(&feed)));
             Ok(Arc::new(QuorumLog::new(feed, opened, Arc::default())))
         });
         let (log, feed) = log.expect("it was opened");
-        let state = StateMachine::new(Arc::new(engine.expect("an engine")), feed, Arc::default()).expect("a state machine");
+        let state = StateMachine::new(Arc::new(engine.expect("an engine")), feed, Arc::default())
+            .expect("a state machine");
         Ok(((), log, state))
     }
 }
 
 #[test]
 fn the_suite_of_the_raft_library_passes() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .expect("a runtime");
     let builder = Builder(AtomicUsize::new(0), TempDir::new().expect("a directory"));
-    runtime.block_on(async { tokio::spawn(async move { Suite::test_store(&builder).await }).await }).expect("no panic").expect("it passes");
+    runtime
+        .block_on(async { tokio::spawn(async move { Suite::test_store(&builder).await }).await })
+        .expect("no panic")
+        .expect("it passes");
 }
 
 /// Files from before a snapshot were taken for the oldest ones that are needed, and the log grew until the disk was full.
@@ -158,9 +179,16 @@ async fn an_error_in_a_record_that_nothing_waits_for_fails_all_later_steps() {
     log.truncate_after(Some(log_id(1, 1))).await.expect("queued");
     progress.changed().await.expect("the record is tried");
     *log.disk_fault().await = None;
-    let voted = tokio::time::timeout(Duration::from_secs(30), log.save_vote(&Vote::new(2, 1))).await;
-    assert!(voted.expect("an answer").is_err() && log.blocking_append(blanks(2, 2..3)).await.is_err());
-    assert!(log.failure().is_some_and(|failure| failure.contains("can't be written")), "{:?}", log.failure());
+    let voted =
+        tokio::time::timeout(Duration::from_secs(30), log.save_vote(&Vote::new(2, 1))).await;
+    assert!(
+        voted.expect("an answer").is_err() && log.blocking_append(blanks(2, 2..3)).await.is_err()
+    );
+    assert!(
+        log.failure().is_some_and(|failure| failure.contains("can't be written")),
+        "{:?}",
+        log.failure()
+    );
 }
 
 /// Files went after an append, and that waited for room.
@@ -175,14 +203,23 @@ async fn a_full_log_deletes_its_purged_files() {
     *log.disk_fault().await = Some(io::ErrorKind::StorageFull);
     log.contents().append(blanks(1, 6..7), None);
     log.purge(log_id(1, 2)).await.expect("purged");
-    let files =
-        || Ok(std::fs::read_dir(dir.path())?.flatten().filter(|file| file.path().extension().is_some_and(|of| of == "log")).count());
-    kvstore_testkit::wait_until("the first file is deleted", Duration::from_secs(30), || files().map(|files| files == 1 && log.is_full()))
-        .expect("in time");
+    let files = || {
+        Ok(std::fs::read_dir(dir.path())?
+            .flatten()
+            .filter(|file| file.path().extension().is_some_and(|of| of == "log"))
+            .count())
+    };
+    kvstore_testkit::wait_until("the first file is deleted", Duration::from_secs(30), || {
+        files().map(|files| files == 1 && log.is_full())
+    })
+    .expect("in time");
     *log.disk_fault().await = None;
     log.blocking_append(blanks(1, 7..8)).await.expect("written once there is room");
     drop(log);
-    assert_eq!(terms(&mut reopened(dir.path()).await).await, [3, 4, 5, 6, 7].map(|index| (1, index)));
+    assert_eq!(
+        terms(&mut reopened(dir.path()).await).await,
+        [3, 4, 5, 6, 7].map(|index| (1, index))
+    );
 }
 
 /// It began with the first entry that there was, and messages number entries by their place.
@@ -196,8 +233,17 @@ async fn a_read_from_before_the_log_gives_no_later_entries() {
     log.blocking_append(blanks(1, 0..10)).await.expect("written");
     log.purge(log_id(1, 4)).await.expect("purged");
     assert!(log.read_piece(4..10).is_err_and(|error| is_purged(&error)));
-    assert!(log.entries_stream(4..10).await.try_collect::<Vec<_>>().await.is_err(), "for the state machine");
-    assert!(log.limited_get_log_entries(4, 10).await.expect("no error, which would end the node").is_empty(), "for a sender");
+    assert!(
+        log.entries_stream(4..10).await.try_collect::<Vec<_>>().await.is_err(),
+        "for the state machine"
+    );
+    assert!(
+        log.limited_get_log_entries(4, 10)
+            .await
+            .expect("no error, which would end the node")
+            .is_empty(),
+        "for a sender"
+    );
     assert_eq!(log.read_piece(5..10).expect("readable").len(), 5);
 }
 
@@ -216,7 +262,10 @@ async fn a_log_whose_oldest_file_begins_with_truncated_entries_has_those_that_re
     log.blocking_append(blanks(2, 8..9)).await.expect("written");
     until_one_file(dir.path());
     drop(log);
-    assert_eq!(terms(&mut reopened(dir.path()).await).await, [3, 4, 5, 6, 7, 8].map(|index| (2, index)));
+    assert_eq!(
+        terms(&mut reopened(dir.path()).await).await,
+        [3, 4, 5, 6, 7, 8].map(|index| (2, index))
+    );
 }
 
 /// The others committed, and each write stayed in the leader's memory.
@@ -227,17 +276,25 @@ async fn a_leader_whose_sync_stands_still_appends_no_more_than_a_limit() {
     let dir = TempDir::new().expect("a directory");
     let log = open(dir.path());
     let stalled = log.disk_fault().await;
-    let record = CommitRecord { meta: vec![("large".into(), vec![0; 1 << 19])], ..CommitRecord::default() };
+    let record =
+        CommitRecord { meta: vec![("large".into(), vec![0; 1 << 19])], ..CommitRecord::default() };
     let proposal = Proposal::new(record.position, record);
     let mut appended = 0;
     while log.room_for_leader(1).now_or_never().is_some() {
-        log.contents().append(vec![Entry::new(log_id(1, appended), EntryPayload::Normal(proposal.clone()))], None);
+        log.contents().append(
+            vec![Entry::new(log_id(1, appended), EntryPayload::Normal(proposal.clone()))],
+            None,
+        );
         log.0.state.changed.notify_all();
         appended += 1;
         assert!(appended * proposal.bytes() < 32 << 20, "{appended} entries wait for the disk");
     }
     drop(stalled);
-    assert!(tokio::time::timeout(Duration::from_secs(30), log.room_for_leader(1)).await.expect("room, once they are written"));
+    assert!(
+        tokio::time::timeout(Duration::from_secs(30), log.room_for_leader(1))
+            .await
+            .expect("room, once they are written")
+    );
 }
 
 /// A piece had nine records however large, and a leader held one for each follower, twice.
@@ -245,10 +302,13 @@ async fn a_leader_whose_sync_stands_still_appends_no_more_than_a_limit() {
 async fn a_piece_of_large_entries_is_as_small_in_the_files_as_in_memory() {
     let dir = TempDir::new().expect("a directory");
     let mut log = open(dir.path());
-    let record = CommitRecord { meta: vec![("large".into(), vec![0; 1 << 20])], ..CommitRecord::default() };
+    let record =
+        CommitRecord { meta: vec![("large".into(), vec![0; 1 << 20])], ..CommitRecord::default() };
     let proposal = Proposal::new(record.position, record);
     for index in 0..20 {
-        log.blocking_append([Entry::new(log_id(1, index), EntryPayload::Normal(proposal.clone()))]).await.expect("written");
+        log.blocking_append([Entry::new(log_id(1, index), EntryPayload::Normal(proposal.clone()))])
+            .await
+            .expect("written");
     }
     assert!(!log.contents().is_recent(0) && log.contents().is_recent(18));
     for index in 0..20 {

@@ -79,7 +79,10 @@ impl LogWriter {
     fn write(&mut self, mut steps: Vec<Step>) -> bool {
         let place = self.wal.end();
         if mutant::is("acknowledges-before-sync") {
-            steps.iter_mut().filter_map(|step| step.flushed.take()).for_each(|flushed| flushed.io_completed(Ok(())));
+            steps
+                .iter_mut()
+                .filter_map(|step| step.flushed.take())
+                .for_each(|flushed| flushed.io_completed(Ok(())));
             std::thread::park_timeout(Duration::from_millis(20));
         }
         let appended = self.append(&steps);
@@ -102,8 +105,12 @@ impl LogWriter {
             }
         }
         self.state.progress.send_replace(());
-        let outcome = || appended.as_ref().map(drop).map_err(|error| io::Error::other(error.to_string()));
-        steps.into_iter().filter_map(|step| step.flushed).for_each(|flushed| flushed.io_completed(outcome()));
+        let outcome =
+            || appended.as_ref().map(drop).map_err(|error| io::Error::other(error.to_string()));
+        steps
+            .into_iter()
+            .filter_map(|step| step.flushed)
+            .for_each(|flushed| flushed.io_completed(outcome()));
         appended.is_ok()
     }
 
@@ -114,7 +121,9 @@ impl LogWriter {
             self.state.contents.lock().syncs.end(Instant::now());
             match appended {
                 // An error would end this node's part in the cluster for good; and deletes need the log too.
-                Err(AppendError::NoRoom(error)) if self.waits_for_room(&error) => self.delete_files(),
+                Err(AppendError::NoRoom(error)) if self.waits_for_room(&error) => {
+                    self.delete_files()
+                }
                 appended => return appended,
             }
         }
@@ -123,11 +132,16 @@ impl LogWriter {
     fn append_once(&mut self, steps: &[Step]) -> Result<RecordId, AppendError> {
         #[cfg(test)]
         match *self.state.disk_fault.blocking_lock() {
-            Some(full @ io::ErrorKind::StorageFull) => return Err(AppendError::NoRoom(full.into())),
+            Some(full @ io::ErrorKind::StorageFull) => {
+                return Err(AppendError::NoRoom(full.into()));
+            }
             Some(other) => return Err(AppendError::Failed(other.into())),
             None => {}
         }
-        self.wal.append(&self.heads, steps.iter().flat_map(|step| step.entries.iter().flat_map(codec::values)))
+        self.wal.append(
+            &self.heads,
+            steps.iter().flat_map(|step| step.entries.iter().flat_map(codec::values)),
+        )
     }
 
     /// `false` once the log is closed.

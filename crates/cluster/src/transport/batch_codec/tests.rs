@@ -34,6 +34,10 @@ fn nodes_that_know_other_reasons_keep_the_outcome() {
     ] {
         assert!(encoded(&error).starts_with(old_form), "{error}");
         let other = decoded(&[old_form, b"\x05newer"].concat());
-        assert_eq!((other.refused_for(), other.is_not_applied()), (reason, error.is_not_applied()), "{error}");
+        assert_eq!(
+            (other.refused_for(), other.is_not_applied()),
+            (reason, error.is_not_applied()),
+            "{error}"
+        );
     }
 }

@@ -12,7 +12,8 @@ pub(super) struct Numbers(pub(super) u64);
 
 impl Numbers {
     fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % limit
     }
 
@@ -24,7 +25,8 @@ impl Numbers {
                 continue;
             }
             let size = if self.below(8) == 0 { 5_000 } else { 10 };
-            let ttl = (self.below(4) == 0).then(|| Ttl::from_seconds(1 + self.below(3)).expect("a time to live"));
+            let ttl = (self.below(4) == 0)
+                .then(|| Ttl::from_seconds(1 + self.below(3)).expect("a time to live"));
             let mutation = match self.below(4) {
                 0 => Mutation::Delete,
                 _ => Mutation::Put { value: vec![b'0' + self.below(10) as u8; size].into(), ttl },
@@ -40,7 +42,8 @@ impl Numbers {
         if items.is_empty() {
             items.push(Item { key: key_of(0), mutation: Mutation::Delete, condition: None });
         }
-        let request = (self.below(4) == 0).then(|| IdempotencyKey::new(&format!("request-{}", self.below(12))).expect("a key"));
+        let request = (self.below(4) == 0)
+            .then(|| IdempotencyKey::new(&format!("request-{}", self.below(12))).expect("a key"));
         Arc::new(WriteBatch::new(items, request).expect("a batch"))
     }
 }
@@ -54,7 +57,10 @@ pub(super) fn open(dir: &Path) -> RocksEngine {
 }
 
 fn contents(engine: &dyn Engine) -> Page {
-    engine.read_range(&RangeQuery::of(KeyRange::all()), BEGIN, ReadTier::Disk).expect("a page").value
+    engine
+        .read_range(&RangeQuery::of(KeyRange::all()), BEGIN, ReadTier::Disk)
+        .expect("a page")
+        .value
 }
 
 /// What a request says of the headers that it loaded.
@@ -79,7 +85,10 @@ fn compare(engine: &RocksEngine, specification: &MemoryEngine, said: Said) -> Re
         let next: Vec<_> = (0..=numbers.below(3)).map(|_| load(numbers.batch(last))).collect();
         let mut group = std::mem::replace(&mut waiting, next);
         if said == Said::AsOfNow {
-            group.iter_mut().filter_map(|proposal| proposal.headers.as_mut()).for_each(|headers| headers.as_of = last);
+            group
+                .iter_mut()
+                .filter_map(|proposal| proposal.headers.as_mut())
+                .for_each(|headers| headers.as_of = last);
         }
         let expected = specification.apply(&group, now).expect("the specification writes");
         let found = engine.apply(&group, now).expect("the engine writes");

@@ -30,7 +30,12 @@ pub(super) struct Applied {
 
 impl Applied {
     /// A record that one listener reads.
-    pub(super) const fn new(id: RecordId, predecessor_run: u64, keys: Vec<KeyChange>, next: LogOffset) -> Self {
+    pub(super) const fn new(
+        id: RecordId,
+        predecessor_run: u64,
+        keys: Vec<KeyChange>,
+        next: LogOffset,
+    ) -> Self {
         Self { id, predecessor_run, keys, has_values: true, next, by_key: None }
     }
 
@@ -40,8 +45,19 @@ impl Applied {
     }
 
     /// A copy for all listeners, as large as this allows: with all values, without, or none at all.
-    pub(super) fn copy(id: RecordId, predecessor_run: u64, changes: &CommitRecord, next: LogOffset, bytes_max: u64) -> Option<Self> {
-        let heads: usize = CHANGE_BYTES + changes.keys.iter().map(|change| CHANGE_BYTES + change.key.as_bytes().len()).sum::<usize>();
+    pub(super) fn copy(
+        id: RecordId,
+        predecessor_run: u64,
+        changes: &CommitRecord,
+        next: LogOffset,
+        bytes_max: u64,
+    ) -> Option<Self> {
+        let heads: usize = CHANGE_BYTES
+            + changes
+                .keys
+                .iter()
+                .map(|change| CHANGE_BYTES + change.key.as_bytes().len())
+                .sum::<usize>();
         let values: usize = changes.values().map(Bytes::len).sum();
         let has_values = (heads + values) as u64 <= bytes_max;
         if heads as u64 > bytes_max {
@@ -49,7 +65,10 @@ impl Applied {
         }
         // A value may be a slice of a large request body, which it would keep alive.
         let copy = |value: &Value| {
-            Value::from_stored(if has_values { Bytes::copy_from_slice(&value.bytes) } else { Bytes::new() }, value.media_type.clone())
+            Value::from_stored(
+                if has_values { Bytes::copy_from_slice(&value.bytes) } else { Bytes::new() },
+                value.media_type.clone(),
+            )
         };
         let keys = changes.keys.iter().map(|KeyChange { key, before, after }| KeyChange {
             key: key.clone(),
@@ -59,23 +78,35 @@ impl Applied {
                 other => other.clone(),
             },
         });
-        Some(Self { has_values, by_key: Some(OnceLock::new()), ..Self::new(id, predecessor_run, keys.collect(), next) })
+        Some(Self {
+            has_values,
+            by_key: Some(OnceLock::new()),
+            ..Self::new(id, predecessor_run, keys.collect(), next)
+        })
     }
 
     /// What it takes in memory, about.
     pub(super) fn bytes(&self) -> u64 {
-        let value = |after: &After| if let After::Put(_, value) = after { value.bytes.len() } else { 0 };
-        let change = |change: &KeyChange| CHANGE_BYTES + change.key.as_bytes().len() + value(&change.after);
+        let value =
+            |after: &After| if let After::Put(_, value) = after { value.bytes.len() } else { 0 };
+        let change =
+            |change: &KeyChange| CHANGE_BYTES + change.key.as_bytes().len() + value(&change.after);
         (CHANGE_BYTES + self.keys.iter().map(change).sum::<usize>()) as u64
     }
 
     /// The places of the changes from one on whose keys begin so, in the order of commits.
     pub(super) fn places(&self, prefix: &str, from: usize) -> Vec<usize> {
-        let is_for = |place: &usize| self.keys.get(*place).is_some_and(|change| change.key.as_str().starts_with(prefix));
-        let index = self.by_key.as_ref().filter(|_| !prefix.is_empty() && self.keys.len() >= SEARCHED_CHANGES_MIN);
+        let is_for = |place: &usize| {
+            self.keys.get(*place).is_some_and(|change| change.key.as_str().starts_with(prefix))
+        };
+        let index = self
+            .by_key
+            .as_ref()
+            .filter(|_| !prefix.is_empty() && self.keys.len() >= SEARCHED_CHANGES_MIN);
         let Some(index) = index else { return (from..self.keys.len()).filter(is_for).collect() };
         let index = index.get_or_init(|| self.sorted());
-        let key = |place: &u32| self.keys.get(*place as usize).map_or("", |change| change.key.as_str());
+        let key =
+            |place: &u32| self.keys.get(*place as usize).map_or("", |change| change.key.as_str());
         let first = index.partition_point(|place| key(place) < prefix);
         let found = index.iter().skip(first).map(|place| *place as usize).take_while(is_for);
         let mut found: Vec<_> = found.filter(|place| *place >= from).collect();
@@ -86,12 +117,19 @@ impl Applied {
     fn sorted(&self) -> Box<[u32]> {
         // A record has far fewer changes: each takes more than a byte of a group.
         let mut places: Vec<u32> = (0..).take(self.keys.len()).collect();
-        places.sort_unstable_by_key(|place| self.keys.get(*place as usize).map(|change| &change.key));
+        places
+            .sort_unstable_by_key(|place| self.keys.get(*place as usize).map(|change| &change.key));
         places.into()
     }
 }
 
 /// The place after a record of the log.
 pub(super) const fn place_after(store: u32, id: RecordId, next: LogOffset) -> FeedCursor {
-    FeedCursor { store, record: id.number, run: id.run, changes: 0, place: (next.segment, next.offset) }
+    FeedCursor {
+        store,
+        record: id.number,
+        run: id.run,
+        changes: 0,
+        place: (next.segment, next.offset),
+    }
 }

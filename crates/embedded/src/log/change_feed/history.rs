@@ -27,8 +27,11 @@ pub trait HistoryReader {
     ///
     /// # Errors
     /// The log can't be read, or is damaged.
-    fn record_after(&mut self, from: &FeedCursor, wants_values: &mut dyn FnMut(&Record) -> bool)
-    -> io::Result<Option<(Record, LogOffset)>>;
+    fn record_after(
+        &mut self,
+        from: &FeedCursor,
+        wants_values: &mut dyn FnMut(&Record) -> bool,
+    ) -> io::Result<Option<(Record, LogOffset)>>;
 }
 
 impl History for LogReader {

@@ -26,7 +26,13 @@ pub(super) struct LatestRecords {
 impl LatestRecords {
     pub(super) fn new(budget: &Budget) -> Self {
         let bytes_max = BYTES_MAX.min(budget.limit() / 4);
-        Self { records: VecDeque::new(), bytes: 0, bytes_max, share: budget.nothing(), wanted_until: None }
+        Self {
+            records: VecDeque::new(),
+            bytes: 0,
+            bytes_max,
+            share: budget.nothing(),
+            wanted_until: None,
+        }
     }
 
     /// What one record may take, so that it is kept until those who follow have read it.
@@ -62,7 +68,8 @@ impl LatestRecords {
     }
 
     pub(super) fn get(&self, number: u64) -> Option<Arc<Applied>> {
-        let place = self.records.binary_search_by_key(&number, |(record, _)| record.id.number).ok()?;
+        let place =
+            self.records.binary_search_by_key(&number, |(record, _)| record.id.number).ok()?;
         self.records.get(place).map(|(record, _)| Arc::clone(record))
     }
 }

@@ -32,26 +32,54 @@ pub(super) struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    pub(super) fn new(history: &'a dyn History, budget: &Budget, query: &'a FeedQuery, tier: ReadTier) -> Self {
-        Self { history, records: None, budget_bytes: budget.limit(), query, tier, events: Vec::new(), share: budget.nothing() }
+    pub(super) fn new(
+        history: &'a dyn History,
+        budget: &Budget,
+        query: &'a FeedQuery,
+        tier: ReadTier,
+    ) -> Self {
+        Self {
+            history,
+            records: None,
+            budget_bytes: budget.limit(),
+            query,
+            tier,
+            events: Vec::new(),
+            share: budget.nothing(),
+        }
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.events.len() >= self.query.limit || self.share.bytes() >= (PAGE_BYTES_MAX as u64).min(self.budget_bytes / 8)
+        self.events.len() >= self.query.limit
+            || self.share.bytes() >= (PAGE_BYTES_MAX as u64).min(self.budget_bytes / 8)
     }
 
     /// Takes what there is for the listener in the record after a place, which is read from the log's files unless it is in memory. Gives
     /// the place after it, or in it where the page is full.
-    pub(super) fn take_record(&mut self, from: &FeedCursor, in_memory: Option<Arc<Applied>>) -> Result<FeedCursor, EngineError> {
+    pub(super) fn take_record(
+        &mut self,
+        from: &FeedCursor,
+        in_memory: Option<Arc<Applied>>,
+    ) -> Result<FeedCursor, EngineError> {
         let (record, places) = match in_memory {
-            Some(record) if !is_next(from, record.id, record.predecessor_run) => return Err(EngineError::Purged),
+            Some(record) if !is_next(from, record.id, record.predecessor_run) => {
+                return Err(EngineError::Purged);
+            }
             Some(record) => {
                 let places = record.places(&self.query.prefix, read_before(from));
-                if !record.has_values && places.iter().any(|place| record.keys.get(*place).is_some_and(|change| self.needs_value(change))) {
+                if !record.has_values
+                    && places.iter().any(|place| {
+                        record.keys.get(*place).is_some_and(|change| self.needs_value(change))
+                    })
+                {
                     self.read(from)?
                 } else {
                     let changes = places.iter().filter_map(|place| record.keys.get(*place));
-                    let values = changes.clone().filter(|change| self.needs_value(change)).map(value_len).sum();
+                    let values = changes
+                        .clone()
+                        .filter(|change| self.needs_value(change))
+                        .map(value_len)
+                        .sum();
                     hold(&mut self.share, self.budget_bytes, changes, values)?;
                     (record, places)
                 }
@@ -59,7 +87,9 @@ impl<'a> Page<'a> {
             None => self.read(from)?,
         };
         Ok(match self.take(&record.keys, &places) {
-            Some(stopped_at) => FeedCursor { run: record.id.run, changes: stopped_at as u64, ..*from },
+            Some(stopped_at) => {
+                FeedCursor { run: record.id.run, changes: stopped_at as u64, ..*from }
+            }
             None => record.end(from.store),
         })
     }
@@ -79,7 +109,11 @@ impl<'a> Page<'a> {
             let mut look = || -> Result<bool, EngineError> {
                 changes = CommitRecord::decode_heads(&record.heads)?.keys;
                 let is_for = |change: &KeyChange| change.key.as_str().starts_with(&*query.prefix);
-                let found = changes.iter().enumerate().skip(read_before(from)).filter(|(_, change)| is_for(change));
+                let found = changes
+                    .iter()
+                    .enumerate()
+                    .skip(read_before(from))
+                    .filter(|(_, change)| is_for(change));
                 places.extend(found.map(|(place, _)| place));
                 let found = places.iter().filter_map(|place| changes.get(*place));
                 let wants_values = found.clone().any(|change| needs_value(query, change));
@@ -91,9 +125,14 @@ impl<'a> Page<'a> {
                 false
             })
         };
-        let read = self.records.get_or_insert_with(|| self.history.records()).record_after(from, &mut wants_values)?;
+        let read = self
+            .records
+            .get_or_insert_with(|| self.history.records())
+            .record_after(from, &mut wants_values)?;
         looked?;
-        let (record, next) = read.filter(|(record, _)| is_next(from, record.id, record.predecessor_run)).ok_or(EngineError::Purged)?;
+        let (record, next) = read
+            .filter(|(record, _)| is_next(from, record.id, record.predecessor_run))
+            .ok_or(EngineError::Purged)?;
         if !record.values.is_empty() {
             add_values(&mut changes, record.values)?;
         }
@@ -112,9 +151,11 @@ impl<'a> Page<'a> {
             self.add(change);
             let batch = batch(change);
             let is_in_batch = |other: &KeyChange| batch.is_some() && self::batch(other) == batch;
-            let goes_on = places.peek().and_then(|next| changes.get(*next)).is_some_and(is_in_batch);
+            let goes_on =
+                places.peek().and_then(|next| changes.get(*next)).is_some_and(is_in_batch);
             if self.events.len() >= self.query.limit && !goes_on {
-                let rest = changes.iter().skip(place + 1).take_while(|change| is_in_batch(change)).count();
+                let rest =
+                    changes.iter().skip(place + 1).take_while(|change| is_in_batch(change)).count();
                 return Some(place + 1 + rest).filter(|next| *next < changes.len());
             }
         }
@@ -133,8 +174,13 @@ impl<'a> Page<'a> {
                 media_type: value.media_type.clone(),
                 value: (self.query.projection == Projection::Full).then(|| value.bytes.clone()),
             }),
-            After::Deleted(revision) => ChangeEvent::Deleted { key: key.clone(), revision: *revision },
-            After::Expired => ChangeEvent::Expired { key: key.clone(), revision: before.map(|before| before.revision).unwrap_or_default() },
+            After::Deleted(revision) => {
+                ChangeEvent::Deleted { key: key.clone(), revision: *revision }
+            }
+            After::Expired => ChangeEvent::Expired {
+                key: key.clone(),
+                revision: before.map(|before| before.revision).unwrap_or_default(),
+            },
         });
     }
 }
@@ -150,7 +196,8 @@ const fn batch(change: &KeyChange) -> Option<Revision> {
 
 /// Whether a record follows a place. One within a record names its run, any other that of the record before.
 const fn is_next(from: &FeedCursor, id: RecordId, predecessor_run: u64) -> bool {
-    id.number == from.record + 1 && from.run == if from.changes > 0 { id.run } else { predecessor_run }
+    id.number == from.record + 1
+        && from.run == if from.changes > 0 { id.run } else { predecessor_run }
 }
 
 /// How many changes of the record after a place were read before.
@@ -168,8 +215,19 @@ const fn value_len(change: &KeyChange) -> u64 {
 
 /// Takes what changes hold in memory out of the budget. However large a record is, a budget that is never quite free must not keep it from
 /// being read.
-fn hold<'c>(share: &mut Reservation, limit: u64, changes: impl Iterator<Item = &'c KeyChange>, values: u64) -> Result<(), EngineError> {
-    let bytes = values + changes.map(|change| (change.key.as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64).sum::<u64>();
+fn hold<'c>(
+    share: &mut Reservation,
+    limit: u64,
+    changes: impl Iterator<Item = &'c KeyChange>,
+    values: u64,
+) -> Result<(), EngineError> {
+    let bytes = values
+        + changes
+            .map(|change| (change.key.as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64)
+            .sum::<u64>();
     let most = limit / 4 * 3;
-    share.grow(bytes.min(most.saturating_sub(share.bytes()))).then_some(()).ok_or(EngineError::NoRoom)
+    share
+        .grow(bytes.min(most.saturating_sub(share.bytes())))
+        .then_some(())
+        .ok_or(EngineError::NoRoom)
 }

@@ -25,14 +25,25 @@ struct Followed {
 fn change(number: u64, batch: u64, value_bytes: usize) -> KeyChange {
     let (revision, at) = (Revision(batch), Timestamp::from_micros(1));
     let value = vec![number as u8; value_bytes];
-    let header = Header { version: 2, revision, created_at: at, updated_at: at, expires_at: None, value_len: value.len() as u64 };
+    let header = Header {
+        version: 2,
+        revision,
+        created_at: at,
+        updated_at: at,
+        expires_at: None,
+        value_len: value.len() as u64,
+    };
     let after = match number {
         _ if number % 11 == 5 => After::Expired,
         _ if number % 7 == 5 => After::Deleted(revision),
         _ => After::Put(header, value.into()),
     };
     // Not in the order of the keys.
-    KeyChange { key: Key::new(&format!("{:02}/{number}", number * 37 % 100)).expect("a key"), before: None, after }
+    KeyChange {
+        key: Key::new(&format!("{:02}/{number}", number * 37 % 100)).expect("a key"),
+        before: None,
+        after,
+    }
 }
 
 impl Followed {
@@ -67,7 +78,8 @@ fn after(after: FeedCursor, prefix: &str) -> FeedQuery {
 
 fn read(feed: &ChangeFeed, query: &FeedQuery, tier: ReadTier) -> Result<FeedPage, EngineError> {
     // A turn that ends by the clock would make pages of any length.
-    feed.read_until(query, &Found::default(), tier, Instant::now() + Duration::from_secs(3_600)).map(|page| page.value)
+    feed.read_until(query, &Found::default(), tier, Instant::now() + Duration::from_secs(3_600))
+        .map(|page| page.value)
 }
 
 /// Each record cost an opening and a buffer of 256 KiB.
@@ -92,9 +104,13 @@ fn a_large_group_is_read_from_memory() {
     read(&followed.feed, &after(begin, ""), ReadTier::Memory).expect("it is up to date");
     followed.feed.latest(1);
     followed.commit_group(5_000, 100);
-    let page = read(&followed.feed, &after(begin, "42/"), ReadTier::Memory).expect("it is in memory");
+    let page =
+        read(&followed.feed, &after(begin, "42/"), ReadTier::Memory).expect("it is in memory");
     assert_eq!(page.events.len(), 50);
-    assert_eq!(page, read(&followed.restarted(), &after(begin, "42/"), ReadTier::Disk).expect("readable"));
+    assert_eq!(
+        page,
+        read(&followed.restarted(), &after(begin, "42/"), ReadTier::Disk).expect("readable")
+    );
 }
 
 #[test]
@@ -110,7 +126,10 @@ fn of_larger_groups_the_keys_alone_are_in_memory() {
         page.events.iter().any(|event| matches!(event, ChangeEvent::Put(entry) if entry.value.as_ref().is_some_and(|v| v.len() == 10_000)))
     );
     let headers = FeedQuery { projection: Projection::Header, ..full };
-    assert_eq!(read(&followed.feed, &headers, ReadTier::Memory).expect("in memory").events.len(), page.events.len());
+    assert_eq!(
+        read(&followed.feed, &headers, ReadTier::Memory).expect("in memory").events.len(),
+        page.events.len()
+    );
     let none = read(&followed.feed, &after(begin, "none"), ReadTier::Memory).expect("in memory");
     assert_eq!((none.events.len(), none.next), (0, followed.feed.end()));
 }
@@ -130,7 +149,11 @@ fn pages_from_memory_and_from_files_are_the_same() {
             let (mut query, mut pages) = (FeedQuery { limit, ..after(begin, prefix) }, 0);
             while query.after != followed.feed.end() {
                 let page = read(&followed.feed, &query, ReadTier::Memory).expect("in memory");
-                assert_eq!(page, read(&restarted, &query, ReadTier::Disk).expect("readable"), "{query:?}");
+                assert_eq!(
+                    page,
+                    read(&restarted, &query, ReadTier::Disk).expect("readable"),
+                    "{query:?}"
+                );
                 query.after = page.next;
                 pages += 1;
                 assert!(pages < 400, "{prefix:?} by {limit} does not end");
@@ -151,7 +174,11 @@ fn records_in_memory_give_way_to_pages() {
     assert!(budget.used() > MIB / 2, "{} bytes are taken", budget.used());
     let taken = budget.reserve(4 * MIB - budget.used()).expect("it is there");
     followed.commit_group(200, 100);
-    assert!(taken.bytes() + MIB >= budget.used() && budget.used() <= 4 * MIB + MIB / 2, "{} bytes are taken", budget.used());
+    assert!(
+        taken.bytes() + MIB >= budget.used() && budget.used() <= 4 * MIB + MIB / 2,
+        "{} bytes are taken",
+        budget.used()
+    );
     drop(taken);
     let mut query = after(begin, "42/");
     while query.after != followed.feed.end() {
@@ -182,9 +209,13 @@ async fn a_listener_that_waits_through_a_copy_loses_its_cursor() {
         before.into_iter().for_each(|number| publish(&feed, number));
         feed.restart(RecordId { number: 9, run: query.after.run });
         later.into_iter().for_each(|number| publish(&feed, number));
-        query.after = waiting.until(tokio::time::Instant::now()).await.expect("the copy wakes it").after;
+        query.after =
+            waiting.until(tokio::time::Instant::now()).await.expect("the copy wakes it").after;
         let read = feed.read(&query, &waiting.found(), ReadTier::Disk).map(|page| page.value);
-        assert!(matches!(read, Err(EngineError::Purged)), "records {before:?} and {later:?} around the copy: {read:?}");
+        assert!(
+            matches!(read, Err(EngineError::Purged)),
+            "records {before:?} and {later:?} around the copy: {read:?}"
+        );
     }
 }
 

@@ -77,7 +77,13 @@ impl Waiters {
         let (wake, woken) = oneshot::channel();
         self.numbered += 1;
         if !self.closed {
-            self.by_length.entry(prefix.len()).or_default().entry(prefix.into()).or_default().asleep.insert(self.numbered, wake);
+            self.by_length
+                .entry(prefix.len())
+                .or_default()
+                .entry(prefix.into())
+                .or_default()
+                .asleep
+                .insert(self.numbered, wake);
         }
         (self.numbered, woken)
     }
@@ -87,7 +93,8 @@ impl Waiters {
         let listeners = self.by_length.get(&prefix.len())?.get(prefix)?;
         let after = listeners.woken.get(&number)?;
         let first = listeners.places.partition_point(|place| place.record < *after);
-        let mut places: Vec<_> = listeners.places.range(first..).take(PLACES_MAX + 1).copied().collect();
+        let mut places: Vec<_> =
+            listeners.places.range(first..).take(PLACES_MAX + 1).copied().collect();
         let end = if places.len() > PLACES_MAX { places.pop().unwrap_or(end) } else { end };
         Some(Found { places, end })
     }
@@ -99,7 +106,9 @@ impl Waiters {
         if asleep.remove(&number).is_none() && woken.remove(&number).is_some() {
             self.woken = self.woken.saturating_sub(1);
         }
-        let needless = woken.first_key_value().map_or(places.len(), |(_, after)| places.partition_point(|place| place.record < *after));
+        let needless = woken.first_key_value().map_or(places.len(), |(_, after)| {
+            places.partition_point(|place| place.record < *after)
+        });
         places.drain(..needless);
         if woken.is_empty() && asleep.is_empty() {
             prefixes.remove(prefix);
@@ -117,7 +126,8 @@ impl Waiters {
         let now = Instant::now();
         for key in keys {
             let lengths = self.by_length.range_mut(..=key.len());
-            let found = lengths.filter_map(|(length, prefixes)| prefixes.get_mut(key.get(..*length)?));
+            let found =
+                lengths.filter_map(|(length, prefixes)| prefixes.get_mut(key.get(..*length)?));
             for OfPrefix { asleep, woken, places } in found {
                 if places.back().is_none_or(|last| last.record < after.record) {
                     places.push_back(after);
@@ -125,7 +135,9 @@ impl Waiters {
                 while let Some((number, wake)) = asleep.pop_first() {
                     // Those who left before their turn delay nobody.
                     self.woken += 1;
-                    let turn = self.next_turn.map_or(now, |next| next.clamp(now, now + INTERVAL * self.woken));
+                    let turn = self
+                        .next_turn
+                        .map_or(now, |next| next.clamp(now, now + INTERVAL * self.woken));
                     self.next_turn = Some(turn + INTERVAL);
                     woken.insert(number, after.record);
                     // One that is leaving needs nothing.
@@ -138,7 +150,8 @@ impl Waiters {
     /// Wakes all listeners at this place, and forgets which records are for them: each has to read on by itself.
     pub(super) fn interrupt(&mut self, after: FeedCursor) {
         let turn = Instant::now();
-        let prefixes = std::mem::take(&mut self.by_length).into_values().flat_map(HashMap::into_values);
+        let prefixes =
+            std::mem::take(&mut self.by_length).into_values().flat_map(HashMap::into_values);
         for wake in prefixes.flat_map(|listeners| listeners.asleep.into_values()) {
             // One that is leaving needs nothing.
             let _ = wake.send(Woken { after, turn });
@@ -160,7 +173,10 @@ mod tests {
     #[test]
     fn those_are_woken_whose_prefix_a_key_has() {
         let mut waiters = Waiters::default();
-        let mut waiting: Vec<_> = ["", "a", "ab", "ab", "b", "ä", "abc"].into_iter().map(|prefix| (prefix, waiters.add(prefix))).collect();
+        let mut waiting: Vec<_> = ["", "a", "ab", "ab", "b", "ä", "abc"]
+            .into_iter()
+            .map(|prefix| (prefix, waiters.add(prefix)))
+            .collect();
         let mut turns = std::collections::BTreeSet::new();
         let mut woken = |waiters: &mut Waiters, keys: &[&str]| {
             waiters.wake(keys.iter().copied(), FeedCursor::default());
@@ -201,7 +217,9 @@ mod tests {
         }
         let (second, _second) = waiters.add("a");
         waiters.wake(std::iter::once("a"), place(5));
-        let read = |found: Found| (0..8).map(|from| found.skip(&place(from)).map(|next| next.record)).collect::<Vec<_>>();
+        let read = |found: Found| {
+            (0..8).map(|from| found.skip(&place(from)).map(|next| next.record)).collect::<Vec<_>>()
+        };
         let found = waiters.found("a", first, place(7)).expect("woken");
         assert_eq!(read(found), [Some(1), None, Some(3), None, Some(5), None, Some(7), None]);
         waiters.remove("a", first);
@@ -221,7 +239,10 @@ mod tests {
             waiting.push_back(waiters.add(""));
             waiters.wake(std::iter::once("k"), place(record));
             let (number, _) = waiting.pop_front().expect("somebody");
-            assert_eq!(waiters.found("", number, place(record + 1)).expect("woken").places.len(), if record == 0 { 1 } else { 2 });
+            assert_eq!(
+                waiters.found("", number, place(record + 1)).expect("woken").places.len(),
+                if record == 0 { 1 } else { 2 }
+            );
             waiters.remove("", number);
         }
         let (number, _waits) = waiting.pop_front().expect("somebody");
@@ -237,7 +258,8 @@ mod tests {
         let mut waiters = Waiters::default();
         let mut waiting: Vec<_> = (0..5_000).map(|_| waiters.add("")).collect();
         waiters.wake(std::iter::once("k"), FeedCursor::default());
-        let turns: std::collections::BTreeSet<_> = waiting.iter_mut().map(|(_, woken)| woken.try_recv().expect("woken").turn).collect();
+        let turns: std::collections::BTreeSet<_> =
+            waiting.iter_mut().map(|(_, woken)| woken.try_recv().expect("woken").turn).collect();
         assert_eq!(turns.len(), 5_000);
         waiting.into_iter().for_each(|(number, _)| waiters.remove("", number));
         let (_, mut woken) = waiters.add("");

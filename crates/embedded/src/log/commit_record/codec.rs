@@ -14,7 +14,8 @@
 use bytes::Bytes;
 use kvstore_storage::Position;
 use kvstore_types::{
-    DecodeError, Header, IdempotencyKey, IdempotencyRecord, Key, MediaType, Revision, Timestamp, Value,
+    DecodeError, Header, IdempotencyKey, IdempotencyRecord, Key, MediaType, Revision, Timestamp,
+    Value,
     encoding::{Reader, Writer},
 };
 
@@ -49,7 +50,9 @@ impl CommitRecord {
 
     /// The values, in the order of their heads.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> + Clone {
-        self.keys.iter().filter_map(|change| if let After::Put(_, value) = &change.after { Some(&value.bytes) } else { None })
+        self.keys.iter().filter_map(|change| {
+            if let After::Put(_, value) = &change.after { Some(&value.bytes) } else { None }
+        })
     }
 
     /// The position alone, with which the heads begin.
@@ -80,8 +83,14 @@ impl CommitRecord {
         let request_bytes = heads.take_varint()?;
         let keys = take_list(heads, KeyChange::decode)?;
         let requests = take_list(heads, RequestChange::decode)?;
-        let meta = take_list(heads, |heads| Ok((text(heads.take_bytes()?)?.to_owned(), heads.take_bytes()?.to_vec())))?;
-        if heads.is_empty() { Ok(Self { position, request_bytes, keys, requests, meta }) } else { Err(DecodeError::TrailingBytes) }
+        let meta = take_list(heads, |heads| {
+            Ok((text(heads.take_bytes()?)?.to_owned(), heads.take_bytes()?.to_vec()))
+        })?;
+        if heads.is_empty() {
+            Ok(Self { position, request_bytes, keys, requests, meta })
+        } else {
+            Err(DecodeError::TrailingBytes)
+        }
     }
 }
 
@@ -104,7 +113,9 @@ pub(crate) fn add_values(changes: &mut [KeyChange], mut values: Bytes) -> Result
 
 fn decode_position(heads: &mut &[u8]) -> Result<Position, DecodeError> {
     match heads.take_u8()? {
-        FORMAT => Ok(Position { revision: Revision(heads.take_varint()?), stamp: heads.take_time()? }),
+        FORMAT => {
+            Ok(Position { revision: Revision(heads.take_varint()?), stamp: heads.take_time()? })
+        }
         other => Err(DecodeError::UnknownFormat(other)),
     }
 }
@@ -137,7 +148,8 @@ impl KeyChange {
         let tag = heads.take_u8()?;
         let key = Key::from_stored(heads.take_bytes()?).map_err(|_| DecodeError::OutOfRange)?;
         let before = if tag & REPLACES != 0 {
-            let (revision, expires_at) = (Revision(heads.take_varint()?), take_optional_time(heads)?);
+            let (revision, expires_at) =
+                (Revision(heads.take_varint()?), take_optional_time(heads)?);
             let is_out_of_line = match heads.take_u8()? {
                 0 => false,
                 1 => true,
@@ -183,11 +195,16 @@ impl RequestChange {
 
     fn decode(heads: &mut &[u8]) -> Result<Self, DecodeError> {
         let tag = heads.take_u8()?;
-        let key = IdempotencyKey::new(text(heads.take_bytes()?)?).map_err(|_| DecodeError::OutOfRange)?;
+        let key =
+            IdempotencyKey::new(text(heads.take_bytes()?)?).map_err(|_| DecodeError::OutOfRange)?;
         match tag {
             KEPT => {
                 let ended = take_optional_time(heads)?;
-                Ok(Self::Kept { key, ended, record: IdempotencyRecord::decode(heads.take_bytes()?)? })
+                Ok(Self::Kept {
+                    key,
+                    ended,
+                    record: IdempotencyRecord::decode(heads.take_bytes()?)?,
+                })
             }
             FORGOTTEN => Ok(Self::Forgotten { key, stamp: heads.take_time()? }),
             _ => Err(DecodeError::OutOfRange),
@@ -204,7 +221,10 @@ fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
     std::str::from_utf8(bytes).map_err(|_| DecodeError::OutOfRange)
 }
 
-fn take_list<T>(heads: &mut &[u8], mut take: impl FnMut(&mut &[u8]) -> Result<T, DecodeError>) -> Result<Vec<T>, DecodeError> {
+fn take_list<T>(
+    heads: &mut &[u8],
+    mut take: impl FnMut(&mut &[u8]) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
     let count = heads.take_varint()?;
     (0..count).map(|_| take(heads)).collect()
 }

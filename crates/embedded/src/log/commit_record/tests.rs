@@ -20,19 +20,44 @@ pub(crate) fn sample() -> CommitRecord {
         expires_at: Some(LATER.plus_seconds(9)),
         value_len,
     };
-    let stored = |is_out_of_line: bool| Some(Stored { revision: Revision(7), expires_at: is_out_of_line.then_some(LATER), is_out_of_line });
-    let typed = Value::from_stored(vec![7; 5_000].into(), kvstore_types::MediaType::new("image/png").ok());
-    let put = Item { key: key("a"), mutation: Mutation::Put { value: "1".into(), ttl: None }, condition: None };
+    let stored = |is_out_of_line: bool| {
+        Some(Stored {
+            revision: Revision(7),
+            expires_at: is_out_of_line.then_some(LATER),
+            is_out_of_line,
+        })
+    };
+    let typed =
+        Value::from_stored(vec![7; 5_000].into(), kvstore_types::MediaType::new("image/png").ok());
+    let put = Item {
+        key: key("a"),
+        mutation: Mutation::Put { value: "1".into(), ttl: None },
+        condition: None,
+    };
     let batch = WriteBatch::one(put, None);
-    let applied = Applied { revision: Revision(300), stamp: LATER, items: Vec::new(), values: Vec::new(), replayed: false };
+    let applied = Applied {
+        revision: Revision(300),
+        stamp: LATER,
+        items: Vec::new(),
+        values: Vec::new(),
+        replayed: false,
+    };
     let request = |text| IdempotencyKey::new(text).expect("a key");
     CommitRecord {
         position: Position { revision: Revision(301), stamp: LATER.next() },
         request_bytes: 1 << 40,
         keys: vec![
             KeyChange { key: key("a"), before: None, after: After::Put(header(1), "1".into()) },
-            KeyChange { key: key("é"), before: stored(true), after: After::Put(header(5_000), typed) },
-            KeyChange { key: key("b"), before: stored(false), after: After::Deleted(Revision(301)) },
+            KeyChange {
+                key: key("é"),
+                before: stored(true),
+                after: After::Put(header(5_000), typed),
+            },
+            KeyChange {
+                key: key("b"),
+                before: stored(false),
+                after: After::Deleted(Revision(301)),
+            },
             KeyChange { key: key("c"), before: stored(true), after: After::Expired },
         ],
         requests: vec![
@@ -66,9 +91,21 @@ fn changes_come_back() {
 fn changes_that_are_cut_or_longer_are_refused() {
     let (heads, values) = encoded(&sample());
     for end in 0..heads.len() {
-        assert!(CommitRecord::decode(&heads[..end], values.clone().into()).is_err(), "heads cut to {end} bytes were read");
+        assert!(
+            CommitRecord::decode(&heads[..end], values.clone().into()).is_err(),
+            "heads cut to {end} bytes were read"
+        );
     }
-    assert!(CommitRecord::decode(&heads, values[1..].to_vec().into()).is_err(), "a value ends early");
-    assert!(CommitRecord::decode(&heads, [&values[..], &[0]].concat().into()).is_err(), "a byte belongs to no value");
-    assert!(CommitRecord::decode(&[&heads[..], &[0]].concat(), values.into()).is_err(), "a byte belongs to no list");
+    assert!(
+        CommitRecord::decode(&heads, values[1..].to_vec().into()).is_err(),
+        "a value ends early"
+    );
+    assert!(
+        CommitRecord::decode(&heads, [&values[..], &[0]].concat().into()).is_err(),
+        "a byte belongs to no value"
+    );
+    assert!(
+        CommitRecord::decode(&[&heads[..], &[0]].concat(), values.into()).is_err(),
+        "a byte belongs to no list"
+    );
 }

@@ -71,7 +71,10 @@ impl Ahead {
             let shared = Arc::clone(&shared);
             move || while work(&shared, &store) {}
         };
-        Ok(Self { thread: Some(std::thread::Builder::new().name("log-segments".into()).spawn(run)?), shared })
+        Ok(Self {
+            thread: Some(std::thread::Builder::new().name("log-segments".into()).spawn(run)?),
+            shared,
+        })
     }
 
     /// Has a segment made, unless one is made already.
@@ -119,7 +122,11 @@ impl Drop for Ahead {
 /// Does one piece of work. `false` once there will be none.
 fn work((shared, changed): &(Mutex<Work>, Condvar), store: &str) -> bool {
     let mut work = shared.lock();
-    changed.wait_while(&mut work, |work| !work.is_stopping && work.deletable.is_empty() && (work.wanted.is_none() || work.ready.is_some()));
+    changed.wait_while(&mut work, |work| {
+        !work.is_stopping
+            && work.deletable.is_empty()
+            && (work.wanted.is_none() || work.ready.is_some())
+    });
     let deletable = std::mem::take(&mut work.deletable);
     let wanted = work.wanted.clone().filter(|_| work.ready.is_none() && !work.is_stopping);
     let goes_on = !work.is_stopping;
@@ -163,7 +170,10 @@ impl Prepared {
     /// Writes a piece of zeros behind those that are there.
     pub(super) fn add_zeros(&mut self) -> io::Result<()> {
         let until = (self.zeros_until + PIECE_BYTES) / PIECE_BYTES * PIECE_BYTES;
-        let zeros = usize::try_from(until - self.zeros_until).ok().and_then(|count| ZEROS.get(..count)).unwrap_or(&ZEROS);
+        let zeros = usize::try_from(until - self.zeros_until)
+            .ok()
+            .and_then(|count| ZEROS.get(..count))
+            .unwrap_or(&ZEROS);
         self.file.write_all_at(zeros, self.zeros_until)?;
         self.zeros_until = until;
         Ok(())

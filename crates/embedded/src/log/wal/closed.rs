@@ -42,7 +42,12 @@ impl ClosedSegments {
         for name in segment::list(dir, store)?.into_iter().rev() {
             let file = fs::metadata(&name.path)?;
             let first = first_number(&name)?;
-            closed.segments.push_front(ClosedSegment { path: name.path, last, bytes: file.len(), closed: Instant::now() });
+            closed.segments.push_front(ClosedSegment {
+                path: name.path,
+                last,
+                bytes: file.len(),
+                closed: Instant::now(),
+            });
             closed.bytes += file.len();
             closed.oldest = file.modified().ok();
             last = first.map_or(last, |first| first.saturating_sub(1));
@@ -52,7 +57,12 @@ impl ClosedSegments {
 
     /// Notes that a segment was closed that ends with record `last`.
     pub(super) fn push(&mut self, name: &Name, last: u64, bytes: u64) {
-        self.segments.push_back(ClosedSegment { path: name.path.clone(), last, bytes, closed: Instant::now() });
+        self.segments.push_back(ClosedSegment {
+            path: name.path.clone(),
+            last,
+            bytes,
+            closed: Instant::now(),
+        });
         self.bytes += bytes;
     }
 
@@ -71,9 +81,20 @@ impl ClosedSegments {
 
     /// Takes out the oldest segments with nothing but records up to this one, until those that are left of them are within the limits, and as
     /// many bytes as the disk is missing are free.
-    pub(super) fn purge(&mut self, number: u64, kept: &ChangesKept, missing_bytes: u64) -> Vec<PathBuf> {
-        let mut bytes: u64 = self.segments.iter().take_while(|segment| segment.last <= number).map(|segment| segment.bytes).sum();
-        let (bytes_max, mut purged) = (kept.bytes.min(bytes.saturating_sub(missing_bytes)), Vec::new());
+    pub(super) fn purge(
+        &mut self,
+        number: u64,
+        kept: &ChangesKept,
+        missing_bytes: u64,
+    ) -> Vec<PathBuf> {
+        let mut bytes: u64 = self
+            .segments
+            .iter()
+            .take_while(|segment| segment.last <= number)
+            .map(|segment| segment.bytes)
+            .sum();
+        let (bytes_max, mut purged) =
+            (kept.bytes.min(bytes.saturating_sub(missing_bytes)), Vec::new());
         while let Some(oldest) = self.segments.pop_front_if(|oldest| {
             let is_needless = bytes > bytes_max || oldest.closed.elapsed() > kept.age;
             oldest.last <= number && is_needless

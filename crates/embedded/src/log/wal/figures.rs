@@ -35,7 +35,9 @@ impl LogFigures {
     pub(crate) fn reaches_back(&self) -> Duration {
         match self.oldest.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
-            oldest => (SystemTime::UNIX_EPOCH + Duration::from_millis(oldest)).elapsed().unwrap_or_default(),
+            oldest => (SystemTime::UNIX_EPOCH + Duration::from_millis(oldest))
+                .elapsed()
+                .unwrap_or_default(),
         }
     }
 
@@ -47,6 +49,9 @@ impl LogFigures {
     pub(super) fn note_size(&self, bytes: u64, oldest: Option<SystemTime>) {
         let oldest = oldest.and_then(|oldest| oldest.duration_since(SystemTime::UNIX_EPOCH).ok());
         self.bytes.store(bytes, Ordering::Relaxed);
-        self.oldest.store(oldest.map_or(0, |oldest| u64::try_from(oldest.as_millis()).unwrap_or(0)), Ordering::Relaxed);
+        self.oldest.store(
+            oldest.map_or(0, |oldest| u64::try_from(oldest.as_millis()).unwrap_or(0)),
+            Ordering::Relaxed,
+        );
     }
 }

@@ -49,7 +49,9 @@ impl LogReader {
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
                 first => first?,
             };
-            let Some(before) = first.and_then(|first| (record + 1).checked_sub(first)) else { continue };
+            let Some(before) = first.and_then(|first| (record + 1).checked_sub(first)) else {
+                continue;
+            };
             let Some(mut reader) = self.open(&name, FIRST_RECORD)? else { break };
             for _ in 0..before {
                 if reader.next_with(&mut |_| false)?.is_err() {
@@ -80,11 +82,21 @@ pub struct Records<'a> {
 impl Records<'_> {
     /// The record at a place, and the place after it. Where a segment ends there, that is the first one of the next. It has its values only
     /// if they are wanted by who sees the rest of it. `None` where there is no such record, or not any more.
-    pub fn read(&mut self, place: LogOffset, wants_values: &mut dyn FnMut(&Record) -> bool) -> io::Result<Option<(Record, LogOffset)>> {
-        if let Some(found) = self.read_at(Name::new(&self.log.dir, &self.log.store, place.segment), place.offset, wants_values)? {
+    pub fn read(
+        &mut self,
+        place: LogOffset,
+        wants_values: &mut dyn FnMut(&Record) -> bool,
+    ) -> io::Result<Option<(Record, LogOffset)>> {
+        if let Some(found) = self.read_at(
+            Name::new(&self.log.dir, &self.log.store, place.segment),
+            place.offset,
+            wants_values,
+        )? {
             return Ok(Some(found));
         }
-        let next = segment::list(&self.log.dir, &self.log.store)?.into_iter().find(|name| name.number > place.segment);
+        let next = segment::list(&self.log.dir, &self.log.store)?
+            .into_iter()
+            .find(|name| name.number > place.segment);
         next.map_or(Ok(None), |next| self.read_at(next, FIRST_RECORD, wants_values))
     }
 
@@ -110,7 +122,10 @@ impl Records<'_> {
             }
             // A place that never was looks like this too.
             Err(Fault::Nothing | Fault::Header) => Ok(None),
-            Err(fault) => Err(io::Error::new(ErrorKind::InvalidData, format!("{} at offset {offset}: {fault}", name.path.display()))),
+            Err(fault) => Err(io::Error::new(
+                ErrorKind::InvalidData,
+                format!("{} at offset {offset}: {fault}", name.path.display()),
+            )),
         }
     }
 }

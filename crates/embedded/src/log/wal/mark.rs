@@ -43,16 +43,31 @@ pub struct HighWaterMark {
 
 impl HighWaterMark {
     /// Begins to mark a database that ends there.
-    pub fn begin(root: &Path, store: &str, database: &Path, end: AppliedPosition) -> io::Result<Self> {
-        let (path, head) = (root.join(FILE), format!("{FORMAT}\nstore {store}\ndatabase {}\n", name_of(database)));
+    pub fn begin(
+        root: &Path,
+        store: &str,
+        database: &Path,
+        end: AppliedPosition,
+    ) -> io::Result<Self> {
+        let (path, head) =
+            (root.join(FILE), format!("{FORMAT}\nstore {store}\ndatabase {}\n", name_of(database)));
         // Once, and synced: later a power loss leaves an older mark, and never half of one.
-        write_atomically(&path, std::str::from_utf8(text(&head, end, &mut [0; BYTES_MAX])?).map_err(io::Error::other)?)?;
-        Ok(Self { file: OpenOptions::new().write(true).open(path)?, head, failed: AtomicBool::new(false) })
+        write_atomically(
+            &path,
+            std::str::from_utf8(text(&head, end, &mut [0; BYTES_MAX])?)
+                .map_err(io::Error::other)?,
+        )?;
+        Ok(Self {
+            file: OpenOptions::new().write(true).open(path)?,
+            head,
+            failed: AtomicBool::new(false),
+        })
     }
 
     /// Notes a record that is on disk, before anybody is told of it.
     pub fn note(&self, end: AppliedPosition) {
-        let written = text(&self.head, end, &mut [0; BYTES_MAX]).and_then(|text| self.file.write_all_at(text, 0));
+        let written = text(&self.head, end, &mut [0; BYTES_MAX])
+            .and_then(|text| self.file.write_all_at(text, 0));
         if let Err(error) = written
             && !self.failed.swap(true, Ordering::Relaxed)
         {
@@ -67,7 +82,11 @@ pub(crate) fn report(error: &io::Error) {
 }
 
 /// The file's contents. All numbers have the same length, whatever they are.
-fn text<'a>(head: &str, AppliedPosition { record, position }: AppliedPosition, out: &'a mut [u8]) -> io::Result<&'a [u8]> {
+fn text<'a>(
+    head: &str,
+    AppliedPosition { record, position }: AppliedPosition,
+    out: &'a mut [u8],
+) -> io::Result<&'a [u8]> {
     let mut to = Cursor::new(&mut *out);
     let (revision, stamp) = (position.revision.0, position.stamp.as_micros());
     write!(to, "{head}revision {revision:020}\nstamp {stamp:020}\nrecord {record:020}\n")?;
@@ -95,7 +114,9 @@ impl Marked {
         let file = root.join(FILE);
         let text = match fs::read(&file) {
             Ok(text) => String::from_utf8_lossy(&text).into_owned(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(format!("{} is missing", file.display())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(format!("{} is missing", file.display()));
+            }
             Err(error) => return Err(format!("{} can't be read: {error}", file.display())),
         };
         let (head, end) = parse(&text).ok_or_else(|| format!("{} is garbled", file.display()))?;
@@ -117,9 +138,17 @@ impl Marked {
     }
 
     /// Refuses data that end before the mark. `damage` is what is known of the log's end.
-    pub(crate) fn refuse_loss(&self, database: &Path, found: AppliedPosition, damage: Option<&str>) -> Result<(), OpenError> {
-        let damage = damage.map_or(String::new(), |damage| format!(", and its log is damaged ({damage})"));
-        self.missing(found).map_or(Ok(()), |missing| Err(refusal(&self.root, database, &format!("{missing}{damage}"))))
+    pub(crate) fn refuse_loss(
+        &self,
+        database: &Path,
+        found: AppliedPosition,
+        damage: Option<&str>,
+    ) -> Result<(), OpenError> {
+        let damage =
+            damage.map_or(String::new(), |damage| format!(", and its log is damaged ({damage})"));
+        self.missing(found).map_or(Ok(()), |missing| {
+            Err(refusal(&self.root, database, &format!("{missing}{damage}")))
+        })
     }
 
     /// Where the missing writes ended, if any are missing.
@@ -146,8 +175,10 @@ fn parse(text: &str) -> Option<(&str, AppliedPosition)> {
     }
     let (head, _) = covered.split_at_checked(covered.find("revision ")?)?;
     let field = |name: &str| covered.lines().find_map(|line| line.strip_prefix(name));
-    let position =
-        Position { revision: Revision(field("revision ")?.parse().ok()?), stamp: Timestamp::from_micros(field("stamp ")?.parse().ok()?) };
+    let position = Position {
+        revision: Revision(field("revision ")?.parse().ok()?),
+        stamp: Timestamp::from_micros(field("stamp ")?.parse().ok()?),
+    };
     Some((head, AppliedPosition { record: field("record ")?.parse().ok()?, position }))
 }
 
@@ -166,22 +197,39 @@ pub(crate) fn forget_acceptance(root: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    const FAR: AppliedPosition =
-        AppliedPosition { record: 7, position: Position { revision: Revision(u64::MAX), stamp: Timestamp::from_micros(i64::MIN) } };
+    const FAR: AppliedPosition = AppliedPosition {
+        record: 7,
+        position: Position {
+            revision: Revision(u64::MAX),
+            stamp: Timestamp::from_micros(i64::MIN),
+        },
+    };
 
     #[test]
     fn a_mark_is_overwritten_as_a_whole_and_read() {
         let root = tempfile::TempDir::new().expect("a directory");
         let (root, database) = (root.path(), Path::new("/data/db-000001"));
-        let mark = HighWaterMark::begin(root, "1f", database, AppliedPosition::default()).expect("a mark");
+        let mark =
+            HighWaterMark::begin(root, "1f", database, AppliedPosition::default()).expect("a mark");
         let length = fs::metadata(root.join(FILE)).expect("it is there").len();
         for end in [FAR, AppliedPosition::default()] {
             mark.note(end);
-            assert_eq!(Marked::read(root, "1f", database), Ok(Marked { root: root.to_owned(), end }));
+            assert_eq!(
+                Marked::read(root, "1f", database),
+                Ok(Marked { root: root.to_owned(), end })
+            );
             assert_eq!(fs::metadata(root.join(FILE)).expect("it is there").len(), length);
         }
-        assert!(Marked::read(root, "1e", database).expect_err("another store").contains("another store"));
-        assert!(Marked::read(root, "1f", Path::new("db-000002")).expect_err("another database").contains("another store or database"));
+        assert!(
+            Marked::read(root, "1e", database)
+                .expect_err("another store")
+                .contains("another store")
+        );
+        assert!(
+            Marked::read(root, "1f", Path::new("db-000002"))
+                .expect_err("another database")
+                .contains("another store or database")
+        );
     }
 
     #[test]
@@ -193,7 +241,10 @@ mod tests {
             let mut bytes = sound.clone();
             bytes[place] ^= 2;
             fs::write(root.path().join(FILE), &bytes).expect("writable");
-            assert!(Marked::read(root.path(), "1f", Path::new("db-000001")).is_err(), "byte {place} was flipped");
+            assert!(
+                Marked::read(root.path(), "1f", Path::new("db-000001")).is_err(),
+                "byte {place} was flipped"
+            );
         }
     }
 }

@@ -102,7 +102,11 @@ impl WriteAheadLog {
         let (last, _) = recovered.last();
         let closed = ClosedSegments::read(dir, store, last.number)?;
         let name = Name::new(dir, store, recovered.next_segment());
-        metrics::describe_histogram!(SYNC_METRIC, metrics::Unit::Seconds, "Time to sync the write-ahead log or the Raft log to disk.");
+        metrics::describe_histogram!(
+            SYNC_METRIC,
+            metrics::Unit::Seconds,
+            "Time to sync the write-ahead log or the Raft log to disk."
+        );
         let log = Self {
             store: store.to_owned(),
             last,
@@ -133,13 +137,18 @@ impl WriteAheadLog {
     }
 
     /// Appends a record and waits until it is on disk.
-    pub fn append<'a>(&mut self, heads: &[u8], values: impl Iterator<Item = &'a Bytes> + Clone) -> Result<RecordId, AppendError> {
+    pub fn append<'a>(
+        &mut self,
+        heads: &[u8],
+        values: impl Iterator<Item = &'a Bytes> + Clone,
+    ) -> Result<RecordId, AppendError> {
         let no_room = |error: io::Error| AppendError::NoRoom(error);
         let sum = |sum, value: &Bytes| crc32c::crc32c_append(sum, value);
         let header = Header {
             id: self.next(),
             predecessor_run: self.last.run,
-            heads_len: u32::try_from(heads.len()).map_err(|error| no_room(io::Error::other(error)))?,
+            heads_len: u32::try_from(heads.len())
+                .map_err(|error| no_room(io::Error::other(error)))?,
             heads_sum: crc32c::crc32c(heads),
             values_len: values.clone().map(|value| value.len() as u64).sum(),
             values_sum: values.clone().fold(0, sum),
@@ -151,7 +160,11 @@ impl WriteAheadLog {
         self.make_room(bytes).map_err(no_room)?;
         if let Err(error) = self.write(&header, heads, values) {
             // Not every file system keeps the room that it gave.
-            return Err(if is_full(&error) && self.take_back().is_ok() { no_room(error) } else { AppendError::Failed(error) });
+            return Err(if is_full(&error) && self.take_back().is_ok() {
+                no_room(error)
+            } else {
+                AppendError::Failed(error)
+            });
         }
         let began = Instant::now();
         self.current.file.sync_data().map_err(AppendError::Failed)?;
@@ -163,7 +176,11 @@ impl WriteAheadLog {
         self.last = header.id;
         if self.at > SEGMENT_BYTES / 2 && !self.is_next_wanted {
             self.is_next_wanted = true;
-            let filling = if self.fills && self.large_bytes < self.at / 2 { Filling::Zeros } else { Filling::None };
+            let filling = if self.fills && self.large_bytes < self.at / 2 {
+                Filling::Zeros
+            } else {
+                Filling::None
+            };
             self.ahead.want(self.next_name(), filling);
         }
         Ok(header.id)
@@ -180,7 +197,11 @@ impl WriteAheadLog {
     }
 
     fn next_name(&self) -> Name {
-        Name::new(self.current.name.path.parent().unwrap_or(Path::new("")), &self.store, self.current.name.number + 1)
+        Name::new(
+            self.current.name.path.parent().unwrap_or(Path::new("")),
+            &self.store,
+            self.current.name.number + 1,
+        )
     }
 
     fn next_segment(&mut self) -> io::Result<()> {
@@ -198,7 +219,9 @@ impl WriteAheadLog {
             return Ok(());
         }
         // Not every file system can tell. On a broken disk the write itself will fail.
-        if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) = fallocate(&self.current.file, FallocateFlags::empty(), self.at, bytes) {
+        if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) =
+            fallocate(&self.current.file, FallocateFlags::empty(), self.at, bytes)
+        {
             return Err(error.into());
         }
         if !self.fills || bytes > SMALL_BYTES {
@@ -222,7 +245,12 @@ impl WriteAheadLog {
         self.current.file.sync_data()
     }
 
-    fn write<'a>(&mut self, header: &Header, heads: &[u8], values: impl Iterator<Item = &'a Bytes>) -> io::Result<()> {
+    fn write<'a>(
+        &mut self,
+        header: &Header,
+        heads: &[u8],
+        values: impl Iterator<Item = &'a Bytes>,
+    ) -> io::Result<()> {
         let (file, mut at) = (&self.current.file, self.at);
         let mut flush = |bytes: &[u8]| {
             file.write_all_at(bytes, at)?;
@@ -272,4 +300,5 @@ impl WriteAheadLog {
     }
 }
 
-const _: () = assert!(FIRST_RECORD.is_multiple_of(ALIGNMENT), "records begin at multiples of the alignment");
+const _: () =
+    assert!(FIRST_RECORD.is_multiple_of(ALIGNMENT), "records begin at multiples of the alignment");

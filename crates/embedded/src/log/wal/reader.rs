@@ -59,7 +59,12 @@ impl SegmentReader {
         // Whoever names a place behind the end finds nothing there.
         let at = at.min(length);
         file.seek(SeekFrom::Start(at))?;
-        Ok(Self { name: name.clone(), file: BufReader::with_capacity(BUFFER_BYTES, file), length, at })
+        Ok(Self {
+            name: name.clone(),
+            file: BufReader::with_capacity(BUFFER_BYTES, file),
+            length,
+            at,
+        })
     }
 
     /// Where the record that comes next begins.
@@ -75,13 +80,18 @@ impl SegmentReader {
     /// Goes to a place where a record begins, or would, unless there was a fault. What is in memory is not read again.
     pub(super) fn go_to(&mut self, at: u64) -> io::Result<()> {
         let at = at.min(self.length);
-        self.file.seek_relative(i64::try_from(i128::from(at) - i128::from(self.at)).map_err(io::Error::other)?)?;
+        self.file.seek_relative(
+            i64::try_from(i128::from(at) - i128::from(self.at)).map_err(io::Error::other)?,
+        )?;
         self.at = at;
         Ok(())
     }
 
     /// The next record, with its values only where they are wanted by who sees the rest of it.
-    pub(super) fn next_with(&mut self, wants_values: &mut dyn FnMut(&Record) -> bool) -> io::Result<Result<Record, Fault>> {
+    pub(super) fn next_with(
+        &mut self,
+        wants_values: &mut dyn FnMut(&Record) -> bool,
+    ) -> io::Result<Result<Record, Fault>> {
         let header = match self.header()? {
             Ok(header) => header,
             Err(fault) => return Ok(Err(fault)),

@@ -55,7 +55,10 @@ impl Header {
         Some(Self {
             heads_len: u32::from_le_bytes(take(rest)?),
             values_len: u64::from_le_bytes(take(rest)?),
-            id: RecordId { number: u64::from_le_bytes(take(rest)?), run: u64::from_le_bytes(take(rest)?) },
+            id: RecordId {
+                number: u64::from_le_bytes(take(rest)?),
+                run: u64::from_le_bytes(take(rest)?),
+            },
             predecessor_run: u64::from_le_bytes(take(rest)?),
             heads_sum: u32::from_le_bytes(take(rest)?),
             values_sum: u32::from_le_bytes(take(rest)?),
@@ -64,7 +67,11 @@ impl Header {
 
     /// What the record takes in a segment.
     pub(super) const fn record_bytes(&self) -> u64 {
-        (HEADER_BYTES as u64 + self.heads_len as u64).saturating_add(self.values_len).saturating_add(ALIGNMENT - 1) / ALIGNMENT * ALIGNMENT
+        (HEADER_BYTES as u64 + self.heads_len as u64)
+            .saturating_add(self.values_len)
+            .saturating_add(ALIGNMENT - 1)
+            / ALIGNMENT
+            * ALIGNMENT
     }
 }
 
@@ -81,7 +88,14 @@ mod tests {
     #[test]
     fn a_header_is_read_at_its_own_place_alone() {
         let id = RecordId { number: 7, run: u64::MAX };
-        let header = Header { id, predecessor_run: 3, heads_len: 5, heads_sum: 9, values_len: 12, values_sum: 1 };
+        let header = Header {
+            id,
+            predecessor_run: 3,
+            heads_len: 5,
+            heads_sum: 9,
+            values_len: 12,
+            values_sum: 1,
+        };
         let bytes = header.encode(77);
         assert_eq!(Header::decode(&bytes, 77), Some(header));
         assert_eq!(Header::decode(&bytes, 78), None, "a copy elsewhere, such as in a value");

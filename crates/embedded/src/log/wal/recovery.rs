@@ -86,7 +86,15 @@ impl Recovery {
             }
         }
         let (segments, unused) = Default::default();
-        let mut recovery = Self { applied, last: applied, last_heads: None, segments, unused, damage: None, next_segment };
+        let mut recovery = Self {
+            applied,
+            last: applied,
+            last_heads: None,
+            segments,
+            unused,
+            damage: None,
+            next_segment,
+        };
         for name in names.drain(from..) {
             match &mut recovery.damage {
                 None => recovery.read_segment(name)?,
@@ -101,8 +109,13 @@ impl Recovery {
 
     /// Reads all records that are there, for a log whose state does not name the record that it has.
     pub fn read_all(dir: &Path, store: &str) -> io::Result<Self> {
-        let mut headers = segment::list(dir, store)?.into_iter().filter_map(|name| first_header(&name).transpose());
-        let before = |first: Header| RecordId { number: first.id.number.saturating_sub(1), run: first.predecessor_run };
+        let mut headers = segment::list(dir, store)?
+            .into_iter()
+            .filter_map(|name| first_header(&name).transpose());
+        let before = |first: Header| RecordId {
+            number: first.id.number.saturating_sub(1),
+            run: first.predecessor_run,
+        };
         Self::read(dir, store, headers.next().transpose()?.map(before).unwrap_or_default())
     }
 
@@ -126,13 +139,24 @@ impl Recovery {
             }
         };
         // What is not a header passes for one by chance; then its number is anything.
-        let after = After::look(&name, offset, self.last.number.saturating_add(1)..self.last.number.saturating_add(1 << 32))?;
+        let after = After::look(
+            &name,
+            offset,
+            self.last.number.saturating_add(1)..self.last.number.saturating_add(1 << 32),
+        )?;
         let bytes = after.written_until - offset;
         if bytes > 0 {
             let foreign = if last.is_none() { foreign(&name)? } else { None };
             let is_followed = after.next_record.is_some() || gap.is_some() || foreign.is_some();
             let reason = gap.or(foreign).unwrap_or_else(|| fault.to_string());
-            self.damage = Some(Damage { file: name.path.clone(), offset, bytes, reason, is_followed, later: Vec::new() });
+            self.damage = Some(Damage {
+                file: name.path.clone(),
+                offset,
+                bytes,
+                reason,
+                is_followed,
+                later: Vec::new(),
+            });
         }
         match last {
             Some(last) => self.segments.push(Segment { name, replayed_from, last, end: offset }),
@@ -156,10 +180,16 @@ impl Recovery {
             return Ok(());
         }
         if id.number != self.last.number + 1 {
-            return Err(format!("record {} follows record {}: a log file is missing, or was replaced", id.number, self.last.number));
+            return Err(format!(
+                "record {} follows record {}: a log file is missing, or was replaced",
+                id.number, self.last.number
+            ));
         }
         if predecessor_run != self.last.run {
-            return Err(format!("record {} does not go on from the record before it: a log file was replaced", id.number));
+            return Err(format!(
+                "record {} does not go on from the record before it: a log file was replaced",
+                id.number
+            ));
         }
         (self.last, self.last_heads) = (id, Some(heads));
         Ok(())
@@ -180,12 +210,19 @@ impl Recovery {
     }
 
     /// Gives every record that the state does not have, in order.
-    pub(crate) fn replay<E: From<io::Error>>(&self, mut take: impl FnMut(Record) -> Result<(), E>) -> Result<(), E> {
+    pub(crate) fn replay<E: From<io::Error>>(
+        &self,
+        mut take: impl FnMut(Record) -> Result<(), E>,
+    ) -> Result<(), E> {
         for segment in &self.segments {
             let Some(from) = segment.replayed_from else { continue };
             let mut reader = SegmentReader::open_at(&segment.name, from)?;
             while reader.at() < segment.end {
-                take(reader.next()?.map_err(|fault| io::Error::new(io::ErrorKind::InvalidData, fault))?)?;
+                take(
+                    reader
+                        .next()?
+                        .map_err(|fault| io::Error::new(io::ErrorKind::InvalidData, fault))?,
+                )?;
             }
         }
         Ok(())
@@ -281,11 +318,17 @@ impl After {
                 continue;
             }
             after.written_until = at + written as u64;
-            let header_at = |place: usize| Header::decode(piece.get(place..)?.first_chunk()?, name.seed(at + place as u64));
+            let header_at = |place: usize| {
+                Header::decode(piece.get(place..)?.first_chunk()?, name.seed(at + place as u64))
+            };
             if after.next_record.is_none() && !numbers.is_empty() {
                 // The header that was tried already may be sound, and the rest of its record damaged.
-                let mut places = (0..piece.len()).step_by(ALIGNMENT as usize).filter(|place| at + *place as u64 > from);
-                let found = places.find(|place| header_at(*place).is_some_and(|header| numbers.contains(&header.id.number)));
+                let mut places = (0..piece.len())
+                    .step_by(ALIGNMENT as usize)
+                    .filter(|place| at + *place as u64 > from);
+                let found = places.find(|place| {
+                    header_at(*place).is_some_and(|header| numbers.contains(&header.id.number))
+                });
                 after.next_record = found.map(|place| at + place as u64);
             }
         }

@@ -53,7 +53,10 @@ impl Name {
         let mut header = summed(store, self.number).to_vec();
         header.extend_from_slice(&self.sum.to_le_bytes());
         header.resize(HEADER_BYTES, 0);
-        let written = file.write_all_at(&header, 0).and_then(|()| file.sync_all()).and_then(|()| sync_parent(&self.path));
+        let written = file
+            .write_all_at(&header, 0)
+            .and_then(|()| file.sync_all())
+            .and_then(|()| sync_parent(&self.path));
         if let Err(error) = written {
             // Nothing was written to it yet.
             let _ = fs::remove_file(&self.path);
@@ -68,13 +71,19 @@ impl Name {
         if sum.starts_with(&self.sum.to_le_bytes()) && crc32c::crc32c(summed) == self.sum {
             return None;
         }
-        Some(match summed.strip_prefix(FORMAT).and_then(|rest| rest.split_at_checked(IDENTITY_BYTES)) {
-            Some((store, _)) if sum.starts_with(&crc32c::crc32c(summed).to_le_bytes()) => {
-                let store = String::from_utf8_lossy(store);
-                format!("it is a log file of the store {}, or had another name", store.trim_end_matches('\0').escape_debug())
-            }
-            _ => "its header is damaged".to_owned(),
-        })
+        Some(
+            match summed.strip_prefix(FORMAT).and_then(|rest| rest.split_at_checked(IDENTITY_BYTES))
+            {
+                Some((store, _)) if sum.starts_with(&crc32c::crc32c(summed).to_le_bytes()) => {
+                    let store = String::from_utf8_lossy(store);
+                    format!(
+                        "it is a log file of the store {}, or had another name",
+                        store.trim_end_matches('\0').escape_debug()
+                    )
+                }
+                _ => "its header is damaged".to_owned(),
+            },
+        )
     }
 }
 

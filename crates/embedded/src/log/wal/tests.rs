@@ -21,7 +21,12 @@ struct Logged {
 /// What a record holds, by its number.
 fn contents(number: u64) -> (Vec<u8>, Vec<Bytes>) {
     let heads = format!("heads of record {number}").into_bytes();
-    (heads, (0..number % 4).map(|value| Bytes::from(vec![value as u8 + 1; 9 * value as usize])).collect())
+    (
+        heads,
+        (0..number % 4)
+            .map(|value| Bytes::from(vec![value as u8 + 1; 9 * value as usize]))
+            .collect(),
+    )
 }
 
 impl Logged {
@@ -70,7 +75,11 @@ fn replayed(found: &Recovery) -> u64 {
         last += 1;
         assert_eq!(record.id.number, last);
         let (heads, values) = contents(last);
-        assert_eq!((&record.heads[..], &record.values[..]), (&heads[..], &values.concat()[..]), "record {last}");
+        assert_eq!(
+            (&record.heads[..], &record.values[..]),
+            (&heads[..], &values.concat()[..]),
+            "record {last}"
+        );
         io::Result::Ok(())
     });
     read.expect("readable");
@@ -112,12 +121,18 @@ fn a_full_segment_is_followed_by_another_and_deleted_once_it_is_needless() {
     let before = segment::list(&logged.path(), STORE).expect("a directory").len();
     let everything = ChangesKept { bytes: 1 << 40, ..ChangesKept::default() };
     log.purge(4, &everything, 0);
-    assert_eq!(segment::list(&logged.path(), STORE).expect("a directory").len(), before, "they are kept for those who follow");
+    assert_eq!(
+        segment::list(&logged.path(), STORE).expect("a directory").len(),
+        before,
+        "they are kept for those who follow"
+    );
     log.purge(4, &ChangesKept { bytes: 0, ..everything }, 0);
     drop(log);
     let left = segment::list(&logged.path(), STORE).expect("a directory");
     assert!(left.len() < before, "{left:?}");
-    let after = Recovery::read(&logged.path(), STORE, RecordId { number: 4, run: logged.run_of(4) }).expect("readable");
+    let after =
+        Recovery::read(&logged.path(), STORE, RecordId { number: 4, run: logged.run_of(4) })
+            .expect("readable");
     assert_eq!((after.last().0.number, after.damage().map(ToString::to_string)), (6, None));
 }
 
@@ -144,10 +159,15 @@ fn zeros_that_had_no_room_are_not_written_over_later_records() {
     log.fills = true;
     let path = log.current.name.path.clone();
     // No zeros can be written to such a file, as on a full disk.
-    let writable = std::mem::replace(&mut log.current.file, fs::File::open(path).expect("readable"));
+    let writable =
+        std::mem::replace(&mut log.current.file, fs::File::open(path).expect("readable"));
     log.make_room(4096).expect("room for the record alone");
     log.current.file = writable;
-    assert!(log.current.zeros_until >= log.at + 4096, "zeros go on from {} on", log.current.zeros_until);
+    assert!(
+        log.current.zeros_until >= log.at + 4096,
+        "zeros go on from {} on",
+        log.current.zeros_until
+    );
 }
 
 /// What a start may make of a log with `total` acknowledged records that somebody has harmed: all is there, or it is known that something is
@@ -158,7 +178,11 @@ fn assert_known(found: &Recovery, total: u64, what: &str) {
     let is_refused = last < total || found.damage().is_some_and(|damage| damage.is_followed);
     assert!(is_refused || last == total, "{what}: {last} records");
     if found.damage().is_some_and(|damage| !damage.is_followed) {
-        assert_eq!(last, total - 1, "{what}: only the last record can look like one that was cut off");
+        assert_eq!(
+            last,
+            total - 1,
+            "{what}: only the last record can look like one that was cut off"
+        );
     }
 }
 
@@ -188,7 +212,11 @@ fn every_length_is_cut_at_the_last_whole_record() {
         let found = logged.read();
         assert!(replayed(&found) >= last, "length {length}");
         last = replayed(&found);
-        assert!(found.damage().is_none_or(|damage| !damage.is_followed), "length {length}: {:?}", found.damage());
+        assert!(
+            found.damage().is_none_or(|damage| !damage.is_followed),
+            "length {length}: {:?}",
+            found.damage()
+        );
     }
     assert_eq!(last, 5);
 }
@@ -205,7 +233,8 @@ fn a_last_record_without_some_of_its_sectors_is_cut_off_and_set_aside() {
     }
     let begins = log.at as usize;
     // Among its bytes are records of this very log, as in a value that is a copy of it.
-    let copy = Bytes::from(fs::read(&log.current.name.path).expect("readable")[..begins].repeat(20));
+    let copy =
+        Bytes::from(fs::read(&log.current.name.path).expect("readable")[..begins].repeat(20));
     log.append(b"torn", [copy.clone(), Bytes::from(vec![1; 900])].iter()).expect("appended");
     drop(log);
     let (path, end) = logged.newest();
@@ -221,10 +250,18 @@ fn a_last_record_without_some_of_its_sectors_is_cut_off_and_set_aside() {
         fs::write(&path, &bytes).expect("writable");
         let found = logged.read();
         assert_eq!(found.last().0.number, if bytes == sound { 3 } else { 2 }, "sectors {lost:b}");
-        assert!(found.damage().is_none_or(|damage| !damage.is_followed), "sectors {lost:b}: {:?}", found.damage());
+        assert!(
+            found.damage().is_none_or(|damage| !damage.is_followed),
+            "sectors {lost:b}: {:?}",
+            found.damage()
+        );
     }
     let aside = logged.dir.path().join("damaged");
-    assert_eq!(logged.append(1).read().last().0.number, 3, "the log goes on after the last whole record");
+    assert_eq!(
+        logged.append(1).read().last().0.number,
+        3,
+        "the log goes on after the last whole record"
+    );
     assert_eq!(replayed(&logged.read()), 3);
     assert_eq!(fs::read_dir(aside).expect("a directory").count(), 1, "what was cut off is kept");
 }
@@ -239,14 +276,20 @@ fn files_that_are_missing_or_of_another_store_are_met() {
     let [first, second, third, last] = &names[..] else { panic!("{names:?}") };
     let other = Logged::new();
     let foreign = Recovery::read(&other.path(), "another", RecordId::default()).expect("readable");
-    WriteAheadLog::begin(&other.path(), "another", &foreign).expect("a log").append(b"x", std::iter::empty()).expect("appended");
+    WriteAheadLog::begin(&other.path(), "another", &foreign)
+        .expect("a log")
+        .append(b"x", std::iter::empty())
+        .expect("appended");
     let foreign = fs::read(Name::new(&other.path(), "another", 1).path).expect("readable");
     let harm = |path: &Path, with: Option<&[u8]>, reason: &str| {
         let sound = fs::read(path).expect("readable");
         with.map_or_else(|| fs::remove_file(path), |with| fs::write(path, with)).expect("harmed");
         let found = logged.read();
         let damage = found.damage().map(ToString::to_string).unwrap_or_default();
-        assert!(damage.contains(reason) && found.damage().is_some_and(|damage| damage.is_followed), "{reason}: {damage}");
+        assert!(
+            damage.contains(reason) && found.damage().is_some_and(|damage| damage.is_followed),
+            "{reason}: {damage}"
+        );
         fs::write(path, sound).expect("mended");
         assert_eq!(replayed(&logged.read()), 8);
     };
@@ -275,8 +318,17 @@ fn harm() -> impl Strategy<Value = Harm> {
     prop_oneof![
         (file, place, 1..=u8::MAX).prop_map(|(file, place, mask)| Harm::Flip { file, place, mask }),
         (file, place).prop_map(|(file, length)| Harm::Cut { file, length }),
-        (file, place, length.clone()).prop_map(|(file, from, length)| Harm::Zeros { file, from, length }),
-        (file, place, length, (file, place)).prop_map(|(file, from, length, to)| Harm::Copy { file, from, length, to }),
+        (file, place, length.clone()).prop_map(|(file, from, length)| Harm::Zeros {
+            file,
+            from,
+            length
+        }),
+        (file, place, length, (file, place)).prop_map(|(file, from, length, to)| Harm::Copy {
+            file,
+            from,
+            length,
+            to
+        }),
         (file, file).prop_map(|(one, other)| Harm::Swap(one, other)),
         file.prop_map(Harm::Remove),
     ]
@@ -302,7 +354,11 @@ impl Harm {
             }
             Self::Copy { file, from, length, to: (to, at) } => {
                 let from_file = &files[file % count];
-                let piece: Vec<_> = from_file[from % (from_file.len() + 1)..].iter().copied().take(length).collect();
+                let piece: Vec<_> = from_file[from % (from_file.len() + 1)..]
+                    .iter()
+                    .copied()
+                    .take(length)
+                    .collect();
                 let to = &mut files[to % count];
                 let at = at % (to.len() + 1);
                 to.resize(to.len().max(at + piece.len()), 0);

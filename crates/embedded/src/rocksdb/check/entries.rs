@@ -24,18 +24,29 @@ impl Check<'_> {
         self.check_revision(ENTRIES, key, header.revision);
         let placement = if inline.is_some() { Placement::Inline } else { Placement::OutOfLine };
         if placement != Placement::of(header.value_len) {
-            let what = format!("its value of {} bytes does not lie where one of that length does", header.value_len);
+            let what = format!(
+                "its value of {} bytes does not lie where one of that length does",
+                header.value_len
+            );
             self.finding(ENTRIES, Some(key), what);
         }
         if header.version == 0 {
             self.finding(ENTRIES, Some(key), "it has version 0; versions begin at 1");
         }
-        let in_order = header.created_at <= header.updated_at && header.updated_at <= self.limit.stamp;
+        let in_order =
+            header.created_at <= header.updated_at && header.updated_at <= self.limit.stamp;
         if !in_order || header.expires_at.is_some_and(|at| at <= header.updated_at) {
-            let (created, updated, last) = (header.created_at.as_micros(), header.updated_at.as_micros(), self.limit.stamp.as_micros());
-            let expires = header.expires_at.map_or(String::new(), |at| format!(", expires at {}", at.as_micros()));
-            let what =
-                format!("its times can't be: created at {created}, updated at {updated}{expires}, and the store's last stamp is {last}");
+            let (created, updated, last) = (
+                header.created_at.as_micros(),
+                header.updated_at.as_micros(),
+                self.limit.stamp.as_micros(),
+            );
+            let expires = header
+                .expires_at
+                .map_or(String::new(), |at| format!(", expires at {}", at.as_micros()));
+            let what = format!(
+                "its times can't be: created at {created}, updated at {updated}{expires}, and the store's last stamp is {last}"
+            );
             self.finding(ENTRIES, Some(key), what);
         }
         self.apart += u64::from(placement == Placement::OutOfLine);

@@ -22,7 +22,11 @@ impl Check<'_> {
         let (at, revision, key) = match parse_expiry_key(stored_key) {
             Ok(parsed) => parsed,
             Err(error) => {
-                self.finding(EXPIRY, Some(stored_key), format!("its key is not that of an expiry: {error}"));
+                self.finding(
+                    EXPIRY,
+                    Some(stored_key),
+                    format!("its key is not that of an expiry: {error}"),
+                );
                 return false;
             }
         };
@@ -34,9 +38,15 @@ impl Check<'_> {
         }
         match self.owner(&key) {
             Owner::Unknown => false,
-            Owner::Found(header) if header.revision == revision && header.expires_at == Some(at) => {
+            Owner::Found(header)
+                if header.revision == revision && header.expires_at == Some(at) =>
+            {
                 if placement.is_ok_and(|placement| placement != Placement::of(header.value_len)) {
-                    self.finding(EXPIRY, Some(key.as_bytes()), "the index says wrongly where the entry's value lies");
+                    self.finding(
+                        EXPIRY,
+                        Some(key.as_bytes()),
+                        "the index says wrongly where the entry's value lies",
+                    );
                 }
                 true
             }
@@ -45,23 +55,40 @@ impl Check<'_> {
                     "the index has revision {revision}, expiring at {}; the entry has revision {} and {}",
                     at.as_micros(),
                     header.revision,
-                    header.expires_at.map_or("does not expire".to_owned(), |at| format!("expires at {}", at.as_micros()))
+                    header.expires_at.map_or("does not expire".to_owned(), |at| format!(
+                        "expires at {}",
+                        at.as_micros()
+                    ))
                 );
                 self.finding(EXPIRY, Some(key.as_bytes()), what);
                 false
             }
             Owner::Absent => {
-                self.finding(EXPIRY, Some(key.as_bytes()), format!("the index names an entry of revision {revision} that is not there"));
+                self.finding(
+                    EXPIRY,
+                    Some(key.as_bytes()),
+                    format!("the index names an entry of revision {revision} that is not there"),
+                );
                 false
             }
         }
     }
 
     fn is_indexed(&mut self, key: &[u8], stored: &[u8]) {
-        let (Ok(name), Ok(Record { header, .. })) = (Key::from_stored(key), Record::decode(stored)) else { return };
+        let (Ok(name), Ok(Record { header, .. })) = (Key::from_stored(key), Record::decode(stored))
+        else {
+            return;
+        };
         let (Some(at), Some(index)) = (header.expires_at, self.family(EXPIRY)) else { return };
-        if let Ok(None) = self.db.get_pinned_cf_opt(index, expiry_key(&name, header.revision, at), &read_options()) {
-            let what = format!("it expires at {}, and the index by expiry does not name it", at.as_micros());
+        if let Ok(None) = self.db.get_pinned_cf_opt(
+            index,
+            expiry_key(&name, header.revision, at),
+            &read_options(),
+        ) {
+            let what = format!(
+                "it expires at {}, and the index by expiry does not name it",
+                at.as_micros()
+            );
             self.finding(ENTRIES, Some(key), what);
         }
     }

@@ -49,11 +49,16 @@ pub type CheckLog = fn(&Path, &str, RecordId) -> std::io::Result<u64>;
 ///
 /// # Errors
 /// The directory is in use, not ours, or of a newer version.
-pub fn check_embedded(root: &Path, check_log: CheckLog, observer: &mut dyn CheckObserver) -> Result<Checked, OpenError> {
+pub fn check_embedded(
+    root: &Path,
+    check_log: CheckLog,
+    observer: &mut dyn CheckObserver,
+) -> Result<Checked, OpenError> {
     let look = data_directory::look(root)?;
     if let Some(database) = &look.database {
         if root.join(RAFT).exists() {
-            let mut checked = check_until(database, &look.identity, None, CHECK_MEMORY_MB, observer);
+            let mut checked =
+                check_until(database, &look.identity, None, CHECK_MEMORY_MB, observer);
             check_cluster_log(root, &look.identity, database, check_log, &mut checked, observer);
             return Ok(checked);
         }
@@ -61,9 +66,17 @@ pub fn check_embedded(root: &Path, check_log: CheckLog, observer: &mut dyn Check
         if let Err(reason) = &marked
             && format_1_mark::acknowledged(database, &look.identity).is_none()
         {
-            observer.note(format!("{reason}, so it can't be told whether acknowledged writes are missing at the end"));
+            observer.note(format!(
+                "{reason}, so it can't be told whether acknowledged writes are missing at the end"
+            ));
         }
-        return Ok(check_until(database, &look.identity, marked.ok().as_ref(), CHECK_MEMORY_MB, observer));
+        return Ok(check_until(
+            database,
+            &look.identity,
+            marked.ok().as_ref(),
+            CHECK_MEMORY_MB,
+            observer,
+        ));
     }
     observer.note("no database was ever opened here, so there is nothing to read".into());
     Ok(Checked::default())
@@ -79,12 +92,20 @@ fn check_cluster_log(
     observer: &mut dyn CheckObserver,
 ) {
     // A database that can't be opened is a finding already.
-    let Ok(Ok(tip)) = RocksTables::open_read_only(database, CHECK_MEMORY_MB).map(|tables| stored_tip(&tables)) else { return };
+    let Ok(Ok(tip)) =
+        RocksTables::open_read_only(database, CHECK_MEMORY_MB).map(|tables| stored_tip(&tables))
+    else {
+        return;
+    };
     match check_log(&root.join(RAFT), identity, tip.record) {
         Ok(entries) => checked.items += entries,
         Err(error) => {
             checked.findings += 1;
-            observer.finding(Finding { place: "the cluster's log".into(), key: None, what: error.to_string() });
+            observer.finding(Finding {
+                place: "the cluster's log".into(),
+                key: None,
+                what: error.to_string(),
+            });
         }
     }
 }
@@ -95,18 +116,30 @@ pub fn check_database(path: &Path, memory_mb: u64, observer: &mut dyn CheckObser
 }
 
 /// Checks a database that must go as far as its mark says.
-fn check_until(path: &Path, identity: &str, marked: Option<&Marked>, memory_mb: u64, observer: &mut dyn CheckObserver) -> Checked {
+fn check_until(
+    path: &Path,
+    identity: &str,
+    marked: Option<&Marked>,
+    memory_mb: u64,
+    observer: &mut dyn CheckObserver,
+) -> Checked {
     let mut checked = Checked::default();
-    let opened = ReadOnlyDatabase::<RocksTables>::open(path, identity, memory_mb).and_then(|opened| {
-        let families = DB::list_cf(&Options::default(), path).map_err(super::errors::open_error)?;
-        Ok((opened, families))
-    });
+    let opened =
+        ReadOnlyDatabase::<RocksTables>::open(path, identity, memory_mb).and_then(|opened| {
+            let families =
+                DB::list_cf(&Options::default(), path).map_err(super::errors::open_error)?;
+            Ok((opened, families))
+        });
     let (opened, families) = match opened {
         Ok(opened) => opened,
         Err(error) => {
             checked.findings = 1;
             let what = format!("it can't be opened, so nothing in it was read: {}", reason(error));
-            observer.finding(Finding { place: format!("the database {}", path.display()), key: None, what });
+            observer.finding(Finding {
+                place: format!("the database {}", path.display()),
+                key: None,
+                what,
+            });
             return checked;
         }
     };
@@ -166,7 +199,11 @@ enum Owner {
 impl<'a> Check<'a> {
     fn finding(&mut self, place: &str, key: Option<&[u8]>, what: impl Into<String>) {
         self.checked.findings += 1;
-        self.observer.finding(Finding { place: place.into(), key: key.map(<[u8]>::to_vec), what: what.into() });
+        self.observer.finding(Finding {
+            place: place.into(),
+            key: key.map(<[u8]>::to_vec),
+            what: what.into(),
+        });
     }
 
     fn family(&self, name: &'static str) -> Option<&'a ColumnFamily> {
@@ -231,7 +268,8 @@ impl<'a> Check<'a> {
     fn position(&mut self, tables: &RocksTables) {
         match stored_tip(tables).map(|tip| tip.position) {
             Ok(position) if position != Position::default() => {
-                self.limit = Position { stamp: position.stamp.max(latest_stamp(tables)), ..position };
+                self.limit =
+                    Position { stamp: position.stamp.max(latest_stamp(tables)), ..position };
             }
             Ok(_) => {
                 let mut entries = self.iterator(ENTRIES);
@@ -239,7 +277,11 @@ impl<'a> Check<'a> {
                     entries.seek_to_first();
                 }
                 if entries.is_some_and(|entries| entries.valid()) {
-                    self.finding(META, Some(POSITION), "the position is missing, so revisions can't be checked against it");
+                    self.finding(
+                        META,
+                        Some(POSITION),
+                        "the position is missing, so revisions can't be checked against it",
+                    );
                 }
             }
             Err(error) => self.finding(META, Some(POSITION), error.to_string()),
@@ -258,7 +300,9 @@ impl<'a> Check<'a> {
         let Some(entries) = self.family(ENTRIES) else { return Owner::Unknown };
         match self.db.get_pinned_cf_opt(entries, key, &read_options()) {
             Ok(None) => Owner::Absent,
-            Ok(Some(stored)) => Record::decode(&stored).map_or(Owner::Unknown, |record| Owner::Found(record.header)),
+            Ok(Some(stored)) => {
+                Record::decode(&stored).map_or(Owner::Unknown, |record| Owner::Found(record.header))
+            }
             Err(_) => Owner::Unknown,
         }
     }
@@ -266,14 +310,23 @@ impl<'a> Check<'a> {
     fn check_revision(&mut self, place: &str, key: &[u8], revision: Revision) {
         let last = self.limit.revision;
         if revision > last || revision == Revision(0) {
-            self.finding(place, Some(key), format!("it has revision {revision}; the store has given those from 1 to {last}"));
+            self.finding(
+                place,
+                Some(key),
+                format!("it has revision {revision}; the store has given those from 1 to {last}"),
+            );
         }
     }
 }
 
 /// The latest stamp that was given before store time went back, if it ever did.
 fn latest_stamp(tables: &RocksTables) -> Timestamp {
-    stored_meta(tables, SAVED).ok().flatten().and_then(|bytes| ClockRecord::decode(&bytes).ok()).unwrap_or_default().latest
+    stored_meta(tables, SAVED)
+        .ok()
+        .flatten()
+        .and_then(|bytes| ClockRecord::decode(&bytes).ok())
+        .unwrap_or_default()
+        .latest
 }
 
 fn read_options() -> ReadOptions {

@@ -29,11 +29,21 @@ impl Check<'_> {
         self.check_revision(REQUESTS, key, record.revision);
         if record.stamp > self.limit.stamp {
             let (stamp, last) = (record.stamp.as_micros(), self.limit.stamp.as_micros());
-            self.finding(REQUESTS, Some(key), format!("it has stamp {stamp}, and the store's last is {last}"));
+            self.finding(
+                REQUESTS,
+                Some(key),
+                format!("it has stamp {stamp}, and the store's last is {last}"),
+            );
         }
         let Some(requests) = self.family(REQUESTS) else { return };
-        if let Ok(None) = self.db.get_pinned_cf_opt(requests, queue_key(record.stamp, name), &read_options()) {
-            self.finding(REQUESTS, Some(key), "it is not queued for its end, so it would be kept for ever");
+        if let Ok(None) =
+            self.db.get_pinned_cf_opt(requests, queue_key(record.stamp, name), &read_options())
+        {
+            self.finding(
+                REQUESTS,
+                Some(key),
+                "it is not queued for its end, so it would be kept for ever",
+            );
         }
     }
 
@@ -42,16 +52,27 @@ impl Check<'_> {
             return self.finding(REQUESTS, Some(key), "its key is not that of the queue");
         };
         if value.len() != 4 && !(self.is_of_format_1 && value.is_empty()) {
-            self.finding(REQUESTS, Some(key), format!("the record holds {} bytes and should hold 4", value.len()));
+            self.finding(
+                REQUESTS,
+                Some(key),
+                format!("the record holds {} bytes and should hold 4", value.len()),
+            );
         }
         let Some(requests) = self.family(REQUESTS) else { return };
         // One that can't be read was reported.
-        let Ok(stored) = self.db.get_pinned_cf_opt(requests, record_key(name), &read_options()) else { return };
+        let Ok(stored) = self.db.get_pinned_cf_opt(requests, record_key(name), &read_options())
+        else {
+            return;
+        };
         match stored.map(|stored| IdempotencyRecord::decode(&stored)) {
             None => self.finding(REQUESTS, Some(key), "the queue names a record that is not there"),
             // A key that was used again after its record had ended has a later one.
             Some(Ok(record)) if record.stamp < stamp => {
-                self.finding(REQUESTS, Some(key), "the queue names a record that is not there; the key has an earlier one");
+                self.finding(
+                    REQUESTS,
+                    Some(key),
+                    "the queue names a record that is not there; the key has an earlier one",
+                );
             }
             Some(_) => {}
         }

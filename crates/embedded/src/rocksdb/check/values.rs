@@ -23,7 +23,11 @@ impl Check<'_> {
         let (key, revision) = match parse_value_key(stored_key) {
             Ok(parsed) => parsed,
             Err(error) => {
-                self.finding(VALUES, Some(stored_key), format!("its key is not that of a value: {error}"));
+                self.finding(
+                    VALUES,
+                    Some(stored_key),
+                    format!("its key is not that of a value: {error}"),
+                );
                 return false;
             }
         };
@@ -31,17 +35,31 @@ impl Check<'_> {
         match self.owner(&key) {
             Owner::Unknown => false,
             Owner::Absent => {
-                self.finding(VALUES, key_bytes, format!("a value of revision {revision} belongs to no entry"));
+                self.finding(
+                    VALUES,
+                    key_bytes,
+                    format!("a value of revision {revision} belongs to no entry"),
+                );
                 false
             }
-            Owner::Found(header) if header.revision != revision || Placement::of(header.value_len) == Placement::Inline => {
-                let what = format!("a value of revision {revision} belongs to no entry: the key has revision {}", header.revision);
+            Owner::Found(header)
+                if header.revision != revision
+                    || Placement::of(header.value_len) == Placement::Inline =>
+            {
+                let what = format!(
+                    "a value of revision {revision} belongs to no entry: the key has revision {}",
+                    header.revision
+                );
                 self.finding(VALUES, key_bytes, what);
                 false
             }
             Owner::Found(header) => {
                 if header.value_len != value.len() as u64 {
-                    let what = format!("the value has {} bytes, and its entry says {}", value.len(), header.value_len);
+                    let what = format!(
+                        "the value has {} bytes, and its entry says {}",
+                        value.len(),
+                        header.value_len
+                    );
                     self.finding(VALUES, key_bytes, what);
                 }
                 true
@@ -50,11 +68,20 @@ impl Check<'_> {
     }
 
     fn value_is_there(&mut self, key: &[u8], stored: &[u8]) {
-        let (Ok(name), Ok(Record { header, inline: None, .. })) = (Key::from_stored(key), Record::decode(stored)) else { return };
+        let (Ok(name), Ok(Record { header, inline: None, .. })) =
+            (Key::from_stored(key), Record::decode(stored))
+        else {
+            return;
+        };
         let Some(values) = self.family(VALUES) else { return };
         // A value that can't be read was reported.
-        if let Ok(None) = self.db.get_pinned_cf_opt(values, value_key(&name, header.revision), &read_options()) {
-            let what = format!("its value of {} bytes, revision {}, is missing", header.value_len, header.revision);
+        if let Ok(None) =
+            self.db.get_pinned_cf_opt(values, value_key(&name, header.revision), &read_options())
+        {
+            let what = format!(
+                "its value of {} bytes, revision {}, is missing",
+                header.value_len, header.revision
+            );
             self.finding(ENTRIES, Some(key), what);
         }
     }

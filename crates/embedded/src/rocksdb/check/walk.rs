@@ -21,7 +21,11 @@ impl<'a> Check<'a> {
         });
         for (after, what) in damage {
             let key = after.as_deref().filter(|after| !after.is_empty());
-            let where_to = if key.is_some() { "records after this one can't be read" } else { "its first records can't be read" };
+            let where_to = if key.is_some() {
+                "records after this one can't be read"
+            } else {
+                "its first records can't be read"
+            };
             self.finding(family, key, format!("{where_to}: {what}"));
         }
     }
@@ -31,7 +35,12 @@ impl<'a> Check<'a> {
         self.each(family, &mut Vec::new(), visit);
     }
 
-    fn each(&mut self, family: &'static str, damage: &mut Vec<(Option<Vec<u8>>, String)>, visit: Visit<'_, 'a>) {
+    fn each(
+        &mut self,
+        family: &'static str,
+        damage: &mut Vec<(Option<Vec<u8>>, String)>,
+        visit: Visit<'_, 'a>,
+    ) {
         let starts = self.starts(family);
         let Some(mut records) = self.iterator(family) else { return };
         records.seek_to_first();
@@ -50,7 +59,11 @@ impl<'a> Check<'a> {
             let Err(error) = records.status() else { return };
             damage.push((last.clone(), error.to_string()));
             // A table that starts later holds records that can be read still.
-            let Some(next) = starts.iter().find(|start| last.as_ref().is_none_or(|last| *start > last)) else { return };
+            let Some(next) =
+                starts.iter().find(|start| last.as_ref().is_none_or(|last| *start > last))
+            else {
+                return;
+            };
             let is_first = last.is_none() && starts.first() == Some(next);
             let next = if is_first { starts.get(1) } else { Some(next) };
             let Some(next) = next else { return };
@@ -70,7 +83,10 @@ impl<'a> Check<'a> {
     /// The first keys of the family's tables, in order, each once.
     fn starts(&self, family: &str) -> Vec<Vec<u8>> {
         let tables = self.db.live_files().unwrap_or_default().into_iter();
-        let mut starts: Vec<_> = tables.filter(|table| table.column_family_name == family).filter_map(|table| table.start_key).collect();
+        let mut starts: Vec<_> = tables
+            .filter(|table| table.column_family_name == family)
+            .filter_map(|table| table.start_key)
+            .collect();
         starts.sort();
         starts.dedup();
         starts

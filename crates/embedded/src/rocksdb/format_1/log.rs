@@ -33,7 +33,9 @@ pub(super) fn files(database: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for file in found {
         let file = file?;
-        if file.path().extension().is_some_and(|extension| extension == "log") && file.metadata()?.len() > 0 {
+        if file.path().extension().is_some_and(|extension| extension == "log")
+            && file.metadata()?.len() > 0
+        {
             files.push(file.path());
         }
     }
@@ -56,7 +58,14 @@ pub(super) fn read(file: &Path, recovered: u64) -> io::Result<Contents> {
     let mut file = File::open(file)?;
     // Each change takes more than a byte.
     let credible_until = recovered.saturating_add(file.metadata()?.len());
-    let mut scan = Scan { contents: Contents::default(), at: 0, head: None, is_behind_damage: false, recovered, credible_until };
+    let mut scan = Scan {
+        contents: Contents::default(),
+        at: 0,
+        head: None,
+        is_behind_damage: false,
+        recovered,
+        credible_until,
+    };
     let mut block = Vec::new();
     while file.by_ref().take(BLOCK_BYTES).read_to_end(&mut block)? > 0 {
         scan.block(&block);

@@ -7,7 +7,8 @@ use std::{
 
 use kvstore_storage::{CheckObserver, CheckProgress, Finding, MemoryPlan, OpenError};
 use kvstore_types::{
-    Header, IdempotencyKey, IdempotencyRecord, Projection, RequestHash, Revision, Timestamp, Value, encoding::Writer as _,
+    Header, IdempotencyKey, IdempotencyRecord, Projection, RequestHash, Revision, Timestamp, Value,
+    encoding::Writer as _,
 };
 use rocksdb::{DB, WriteBatch, WriteOptions};
 use tempfile::TempDir;
@@ -42,7 +43,14 @@ fn value(number: u64) -> Vec<u8> {
 fn header(number: u64) -> Header {
     let at = BEGIN.plus_seconds(number);
     let expires_at = number.is_multiple_of(2).then(|| at.plus_seconds(1_000_000));
-    Header { version: 1, revision: Revision(number), created_at: at, updated_at: at, expires_at, value_len: value(number).len() as u64 }
+    Header {
+        version: 1,
+        revision: Revision(number),
+        created_at: at,
+        updated_at: at,
+        expires_at,
+        value_len: value(number).len() as u64,
+    }
 }
 
 /// A store of format 1 that is being written.
@@ -57,10 +65,13 @@ impl Written {
         let dir = TempDir::new().expect("a directory");
         fs::write(dir.path().join("IDENTITY"), format!("kvstore format 1\n{ID}")).expect("written");
         fs::write(dir.path().join("CURRENT"), "db-000001\n").expect("written");
-        let resources = Resources::new(MemoryPlan::from_mb(64), TableFiles::default()).expect("options");
+        let resources =
+            Resources::new(MemoryPlan::from_mb(64), TableFiles::default()).expect("options");
         let mut options = resources.options.clone();
         options.set_atomic_flush(false);
-        let db = DB::open_cf_descriptors(&options, dir.path().join("db-000001"), resources.families()).expect("a new database");
+        let db =
+            DB::open_cf_descriptors(&options, dir.path().join("db-000001"), resources.families())
+                .expect("a new database");
         let mut store = Self { dir, db, writes: 0 };
         (0..writes).for_each(|_| store.write());
         store
@@ -104,9 +115,15 @@ impl Written {
         let killed = Killed { dir: TempDir::new().expect("a directory"), writes: self.writes };
         fs::create_dir(killed.database()).expect("a directory");
         for from in [self.dir.path().to_owned(), self.dir.path().join("db-000001")] {
-            for file in fs::read_dir(&from).expect("a directory").map(|file| file.expect("a file").path()) {
+            for file in
+                fs::read_dir(&from).expect("a directory").map(|file| file.expect("a file").path())
+            {
                 if file.is_file() {
-                    fs::copy(&file, killed.dir.path().join(file.strip_prefix(self.dir.path()).expect("in it"))).expect("copied");
+                    fs::copy(
+                        &file,
+                        killed.dir.path().join(file.strip_prefix(self.dir.path()).expect("in it")),
+                    )
+                    .expect("copied");
                 }
             }
         }
@@ -120,15 +137,27 @@ impl Written {
     /// The mark as it was noted with each write.
     fn mark(&self, killed: &Killed) {
         let sequence = self.db.latest_sequence_number();
-        let text =
-            format!("kvstore mark 1\nstore 1f\ndatabase db-000001\nrevision {:020}\nstamp 1\nsequence {sequence:020}\nin log 1\n", 1);
-        fs::write(killed.dir.path().join("MARK"), format!("{text}sum {:08x}\n", crc32c::crc32c(text.as_bytes()))).expect("written");
+        let text = format!(
+            "kvstore mark 1\nstore 1f\ndatabase db-000001\nrevision {:020}\nstamp 1\nsequence {sequence:020}\nin log 1\n",
+            1
+        );
+        fs::write(
+            killed.dir.path().join("MARK"),
+            format!("{text}sum {:08x}\n", crc32c::crc32c(text.as_bytes())),
+        )
+        .expect("written");
     }
 }
 
 fn request(number: u64) -> IdempotencyRecord {
     let stamp = header(number).updated_at;
-    IdempotencyRecord { hash: RequestHash([7; 32]), revision: Revision(number), stamp, items: Vec::new(), memo: "".into() }
+    IdempotencyRecord {
+        hash: RequestHash([7; 32]),
+        revision: Revision(number),
+        stamp,
+        items: Vec::new(),
+        memo: "".into(),
+    }
 }
 
 /// CommitRecord a log file, of which the end of what was written is given.
@@ -172,15 +201,27 @@ impl Killed {
     /// Opens it and finds exactly the first writes, and after that a sound store of format 2.
     fn assert_opens_with(&self, writes: u64, what: &str) {
         for start in ["first", "second"] {
-            let engine = self.open().unwrap_or_else(|error| panic!("{what}, {start} start: {error}"));
+            let engine =
+                self.open().unwrap_or_else(|error| panic!("{what}, {start} start: {error}"));
             for number in 1..=self.writes {
-                let found = engine.get(&key(number), Projection::Full, BEGIN, ReadTier::Disk).expect("readable");
+                let found = engine
+                    .get(&key(number), Projection::Full, BEGIN, ReadTier::Disk)
+                    .expect("readable");
                 let expected = (number <= writes).then(|| (header(number), value(number)));
-                let found = found.map(|entry| (entry.header, entry.value.expect("a value").to_vec()));
+                let found =
+                    found.map(|entry| (entry.header, entry.value.expect("a value").to_vec()));
                 assert!(found == expected, "{what}, {start} start: entry {number}");
             }
-            let request = engine.database.load().request(&IdempotencyKey::new("once").expect("a key")).expect("readable");
-            assert_eq!(request, (writes > 0).then(|| self::request(writes)), "{what}, {start} start");
+            let request = engine
+                .database
+                .load()
+                .request(&IdempotencyKey::new("once").expect("a key"))
+                .expect("readable");
+            assert_eq!(
+                request,
+                (writes > 0).then(|| self::request(writes)),
+                "{what}, {start} start"
+            );
             drop(engine);
             assert_eq!(self.identity(), format!("kvstore format 2\n{ID}"), "{what}");
             assert_eq!(check(self.dir.path()), Vec::<String>::new(), "{what}, {start} start");
@@ -193,16 +234,25 @@ impl Killed {
         for _ in 0..2 {
             let refused = self.open().err().unwrap_or_else(|| panic!("{what}: it was opened"));
             let OpenError::Incomplete(reason) = refused else { panic!("{what}: {refused}") };
-            assert!(reason.contains("ACCEPT_LOSS") && reason.contains("acknowledged writes are missing"), "{what}: {reason}");
+            assert!(
+                reason.contains("ACCEPT_LOSS")
+                    && reason.contains("acknowledged writes are missing"),
+                "{what}: {reason}"
+            );
         }
         assert!(self.contents() == before, "{what}: files were changed");
         assert_ne!(check(self.dir.path()), Vec::<String>::new(), "{what}: the check found nothing");
     }
 
     fn contents(&self) -> Vec<(PathBuf, Vec<u8>)> {
-        let files = [self.dir.path().to_owned(), self.database()].into_iter().flat_map(|dir| fs::read_dir(dir).expect("a directory"));
-        let is_data = |path: &PathBuf| path.is_file() && !path.to_string_lossy().contains("LOG") && !path.ends_with("LOCK");
-        let mut files: Vec<_> = files.map(|file| file.expect("a file").path()).filter(is_data).collect();
+        let files = [self.dir.path().to_owned(), self.database()]
+            .into_iter()
+            .flat_map(|dir| fs::read_dir(dir).expect("a directory"));
+        let is_data = |path: &PathBuf| {
+            path.is_file() && !path.to_string_lossy().contains("LOG") && !path.ends_with("LOCK")
+        };
+        let mut files: Vec<_> =
+            files.map(|file| file.expect("a file").path()).filter(is_data).collect();
         files.sort();
         files.into_iter().map(|path| (path.clone(), fs::read(path).expect("readable"))).collect()
     }
@@ -231,14 +281,19 @@ impl CheckObserver for Findings {
 
 fn check(root: &Path) -> Vec<String> {
     let mut findings = Findings::default();
-    check_embedded(root, |_, _, _| unreachable!("a single node has no Raft log"), &mut findings).expect("nobody uses it");
+    check_embedded(root, |_, _, _| unreachable!("a single node has no Raft log"), &mut findings)
+        .expect("nobody uses it");
     findings.0
 }
 
 #[test]
 fn a_store_of_format_1_is_sound_and_opens_whole() {
     let mut written = Written::new(20);
-    for (flushed, what) in [(None, "all in the log"), (Some(EXPIRY), "one family in tables"), (Some(ENTRIES), "two in tables")] {
+    for (flushed, what) in [
+        (None, "all in the log"),
+        (Some(EXPIRY), "one family in tables"),
+        (Some(ENTRIES), "two in tables"),
+    ] {
         if let Some(name) = flushed {
             written.flush(name);
             written.write();
@@ -255,16 +310,25 @@ fn a_store_of_format_1_is_sound_and_opens_whole() {
 fn a_migration_that_was_cut_short_is_finished() {
     let written = Written::new(20);
     let killed = written.killed();
-    fs::write(killed.dir.path().join("IDENTITY"), format!("kvstore format 2\n{ID}")).expect("written");
+    fs::write(killed.dir.path().join("IDENTITY"), format!("kvstore format 2\n{ID}"))
+        .expect("written");
     killed.assert_opens_with(20, "before the log was replayed");
     let killed = written.killed();
-    fs::write(killed.dir.path().join("IDENTITY"), format!("kvstore format 2\n{ID}")).expect("written");
-    let resources = Resources::new(MemoryPlan::from_mb(64), TableFiles::default()).expect("options");
-    let db = DB::open_cf_descriptors(&resources.options, killed.database(), resources.families()).expect("it can be opened");
+    fs::write(killed.dir.path().join("IDENTITY"), format!("kvstore format 2\n{ID}"))
+        .expect("written");
+    let resources =
+        Resources::new(MemoryPlan::from_mb(64), TableFiles::default()).expect("options");
+    let db = DB::open_cf_descriptors(&resources.options, killed.database(), resources.families())
+        .expect("it can be opened");
     let expiry = family(&db, EXPIRY).expect("a family");
     for number in [2, 4, 6] {
-        let indexed = expiry_key(&key(number), Revision(number), header(number).expires_at.expect("it expires"));
-        db.put_cf_opt(expiry, indexed, [u8::from(number == 6)], &super::unlogged()).expect("written");
+        let indexed = expiry_key(
+            &key(number),
+            Revision(number),
+            header(number).expires_at.expect("it expires"),
+        );
+        db.put_cf_opt(expiry, indexed, [u8::from(number == 6)], &super::unlogged())
+            .expect("written");
     }
     super::flush(&db, true).expect("flushed");
     drop(db);
@@ -303,14 +367,25 @@ fn a_log_with_records_behind_damage_is_refused() {
         killed.damage_log(0, damage);
         killed.assert_is_refused(what);
         let recovered = {
-            let resources = Resources::new(MemoryPlan::from_mb(64), TableFiles::default()).expect("options");
-            let db =
-                DB::open_cf_descriptors_read_only(&resources.options, killed.database(), resources.families(), false).expect("readable");
-            (1..=31).filter(|number| db.get(key(*number)).expect("readable").is_some()).count() as u64
+            let resources =
+                Resources::new(MemoryPlan::from_mb(64), TableFiles::default()).expect("options");
+            let db = DB::open_cf_descriptors_read_only(
+                &resources.options,
+                killed.database(),
+                resources.families(),
+                false,
+            )
+            .expect("readable");
+            (1..=31).filter(|number| db.get(key(*number)).expect("readable").is_some()).count()
+                as u64
         };
         assert!(recovered < 31, "{what}: nothing is lost");
         killed.assert_accepts_loss(recovered, what);
-        assert_eq!(fs::read_dir(killed.dir.path().join("damaged/db-000001")).expect("a copy").count(), 1, "{what}");
+        assert_eq!(
+            fs::read_dir(killed.dir.path().join("damaged/db-000001")).expect("a copy").count(),
+            1,
+            "{what}"
+        );
     }
 }
 
@@ -320,7 +395,9 @@ fn a_log_file_that_was_deleted_or_emptied_is_missed() {
     written.flush(EXPIRY);
     (0..10).for_each(|_| written.write());
     for emptied in [true, false] {
-        let lose = |log: &Path| if emptied { fs::write(log, "") } else { fs::remove_file(log) }.expect("lost");
+        let lose = |log: &Path| {
+            if emptied { fs::write(log, "") } else { fs::remove_file(log) }.expect("lost")
+        };
         let what = if emptied { "emptied" } else { "deleted" };
         let killed = written.killed();
         let logs = killed.logs();
@@ -343,16 +420,25 @@ fn a_damaged_table_is_reported_and_the_other_data_are_read() {
     FAMILIES.iter().for_each(|name| written.flush(name));
     written.write();
     let killed = written.killed();
-    let tables = fs::read_dir(killed.database()).expect("a directory").map(|file| file.expect("a file").path());
-    let tables: Vec<_> = tables.filter(|path| path.extension().is_some_and(|extension| extension == "sst")).collect();
-    let largest = tables.iter().max_by_key(|path| fs::metadata(path).expect("a size").len()).expect("a table");
+    let tables = fs::read_dir(killed.database())
+        .expect("a directory")
+        .map(|file| file.expect("a file").path());
+    let tables: Vec<_> = tables
+        .filter(|path| path.extension().is_some_and(|extension| extension == "sst"))
+        .collect();
+    let largest = tables
+        .iter()
+        .max_by_key(|path| fs::metadata(path).expect("a size").len())
+        .expect("a table");
     let mut bytes = fs::read(largest).expect("readable");
     bytes[100] ^= 1;
     fs::write(largest, bytes).expect("writable");
     for _ in 0..2 {
         let engine = killed.open().expect("it is served");
         assert!(engine.damage().is_some(), "nobody was told of the damage");
-        let found = engine.get(&key(21), Projection::Full, BEGIN, ReadTier::Disk).expect("it lies in another table");
+        let found = engine
+            .get(&key(21), Projection::Full, BEGIN, ReadTier::Disk)
+            .expect("it lies in another table");
         assert_eq!(found.map(|entry| entry.header), Some(header(21)));
     }
 }
@@ -361,7 +447,8 @@ fn a_damaged_table_is_reported_and_the_other_data_are_read() {
 #[test]
 fn records_that_begin_at_the_end_of_a_block_are_read() {
     let written = Written::new(1);
-    let (path, entries) = (written.dir.path().join("db-000001"), family(&written.db, ENTRIES).expect("a family"));
+    let (path, entries) =
+        (written.dir.path().join("db-000001"), family(&written.db, ENTRIES).expect("a family"));
     let mut synced = WriteOptions::default();
     synced.set_sync(true);
     for left in 0..30 {
@@ -369,12 +456,29 @@ fn records_that_begin_at_the_end_of_a_block_are_read() {
         // A header of 7 bytes, 12 of the batch, and 8 that a put in the first family takes with this key and length.
         let filler = 2 * (32 << 10) - end % (32 << 10) - left - 7 - 7 - 12 - 8;
         for bytes in [filler, 100] {
-            written.db.put_cf_opt(entries, "key", vec![7; usize::try_from(bytes).expect("small")], &synced).expect("written");
-            let contents = log::read(&log::files(&path).expect("readable")[0], 0).expect("readable");
-            assert_eq!(contents.last, written.db.latest_sequence_number(), "{left} bytes are left of the block");
+            written
+                .db
+                .put_cf_opt(
+                    entries,
+                    "key",
+                    vec![7; usize::try_from(bytes).expect("small")],
+                    &synced,
+                )
+                .expect("written");
+            let contents =
+                log::read(&log::files(&path).expect("readable")[0], 0).expect("readable");
+            assert_eq!(
+                contents.last,
+                written.db.latest_sequence_number(),
+                "{left} bytes are left of the block"
+            );
             assert_eq!(contents.end, contents.written_until, "{left} bytes are left of the block");
             if bytes == filler {
-                assert_eq!((contents.end + left) % (32 << 10), 0, "the record ends where it should");
+                assert_eq!(
+                    (contents.end + left) % (32 << 10),
+                    0,
+                    "the record ends where it should"
+                );
             }
         }
     }

@@ -40,7 +40,12 @@ struct Model {
 
 impl Model {
     fn new(value: usize) -> Self {
-        Self { gate: Gate::new(1), engine: AtomicUsize::new(value), cache: LoomMutex::new(None), written: AtomicUsize::new(0) }
+        Self {
+            gate: Gate::new(1),
+            engine: AtomicUsize::new(value),
+            cache: LoomMutex::new(None),
+            written: AtomicUsize::new(0),
+        }
     }
 
     fn cached(&self) -> Option<usize> {
@@ -137,7 +142,11 @@ fn a_fill_of_an_old_generation_does_not_reach_the_new_one() {
             thread::spawn(move || generations[current.load(Ordering::SeqCst)].read())
         };
         current.store(1, Ordering::SeqCst);
-        assert_eq!(generations[current.load(Ordering::SeqCst)].read(), 5, "a reader after the swap saw the old contents");
+        assert_eq!(
+            generations[current.load(Ordering::SeqCst)].read(),
+            5,
+            "a reader after the swap saw the old contents"
+        );
         filler.join().expect("the filler ends");
         assert_eq!(generations[current.load(Ordering::SeqCst)].read(), 5);
     });
@@ -170,7 +179,14 @@ fn cache(bytes: u64) -> (EntryCache, std::sync::Arc<AtomicU64>) {
 
 fn header(revision: u64) -> Header {
     let at = Timestamp::ZERO;
-    Header { version: revision, revision: Revision(revision), created_at: at, updated_at: at, expires_at: None, value_len: 100 }
+    Header {
+        version: revision,
+        revision: Revision(revision),
+        created_at: at,
+        updated_at: at,
+        expires_at: None,
+        value_len: 100,
+    }
 }
 
 fn write(cache: &EntryCache, key: &Key, record: u64, value: &Value) {
@@ -215,10 +231,15 @@ fn what_is_not_written_back_stays_however_much_comes() {
         write(&cache, key, number, &value);
     }
     for key in keys("read").take(5_000) {
-        let Ok(Lookup::Miss(ticket)) = cache.find(&key, ReadTier::Disk) else { panic!("nobody wrote it") };
+        let Ok(Lookup::Miss(ticket)) = cache.find(&key, ReadTier::Disk) else {
+            panic!("nobody wrote it")
+        };
         cache.fill(&ticket, &key, header(0), &value);
     }
-    let there = unwritten.iter().filter(|key| matches!(cache.find(key, ReadTier::Cache), Ok(Lookup::Hit(_)))).count();
+    let there = unwritten
+        .iter()
+        .filter(|key| matches!(cache.find(key, ReadTier::Cache), Ok(Lookup::Hit(_))))
+        .count();
     assert_eq!(there, unwritten.len());
     written.store(unwritten.len() as u64, Ordering::Release);
     for key in keys("more").take(5_000) {
@@ -234,9 +255,14 @@ fn what_one_record_changed_is_seen_at_once() {
     let value = Value::from(vec![1; 10]);
     let under_way = cache.begin_write(1);
     under_way.put(&one, Some((header(1), &value)));
-    assert!(matches!(cache.find(&one, ReadTier::Memory), Err(EngineError::WouldBlock)), "the other key is not there yet");
+    assert!(
+        matches!(cache.find(&one, ReadTier::Memory), Err(EngineError::WouldBlock)),
+        "the other key is not there yet"
+    );
     std::thread::scope(|scope| {
-        let reader = scope.spawn(|| cache.find(&one, ReadTier::Disk).is_ok_and(|found| matches!(found, Lookup::Hit(_))));
+        let reader = scope.spawn(|| {
+            cache.find(&one, ReadTier::Disk).is_ok_and(|found| matches!(found, Lookup::Hit(_)))
+        });
         under_way.put(&other, Some((header(1), &value)));
         drop(under_way);
         assert!(reader.join().unwrap(), "it is read once the write has ended");
@@ -249,7 +275,11 @@ fn a_read_of_several_keys_counts_only_between_two_writes() {
     let (cache, _) = cache(1 << 20);
     let (key, value) = (Key::new("key").unwrap(), Value::from(vec![1; 10]));
     assert_eq!(cache.between_writes(|| ()), Some(()));
-    assert_eq!(cache.between_writes(|| write(&cache, &key, 1, &value)), None, "a write came and went");
+    assert_eq!(
+        cache.between_writes(|| write(&cache, &key, 1, &value)),
+        None,
+        "a write came and went"
+    );
     let under_way = cache.between_writes(|| cache.begin_write(2));
     assert!(under_way.is_none(), "a write began");
     let under_way = cache.begin_write(3);

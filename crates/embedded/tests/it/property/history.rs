@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use kvstore_types::{
-    Condition, Edit, Expiry, IdempotencyKey, Item, Key, KeyRange, MediaType, Mutation, Outcome, Patch, Projection, RangeQuery, Revision,
-    Ttl, Value, WriteBatch,
+    Condition, Edit, Expiry, IdempotencyKey, Item, Key, KeyRange, MediaType, Mutation, Outcome,
+    Patch, Projection, RangeQuery, Revision, Ttl, Value, WriteBatch,
 };
 use proptest::prelude::*;
 
@@ -68,8 +68,24 @@ pub(super) struct Span {
     projection: Projection,
 }
 
-const KEYS: [&str; 16] =
-    ["a", "a\u{1}", "a/", "a/b", "aa", "b", "é", "éa", "é\u{10ffff}", "z", "\u{7ff}", "\u{ffff}", "\u{10000}", "\u{10ffff}", "0", "marker"];
+const KEYS: [&str; 16] = [
+    "a",
+    "a\u{1}",
+    "a/",
+    "a/b",
+    "aa",
+    "b",
+    "é",
+    "éa",
+    "é\u{10ffff}",
+    "z",
+    "\u{7ff}",
+    "\u{ffff}",
+    "\u{10000}",
+    "\u{10ffff}",
+    "0",
+    "marker",
+];
 const PREFIXES: [&str; 7] = ["a", "a/", "é", "\u{ffff}", "\u{10ffff}", "b", "x"];
 const SIZES: [usize; 7] = [0, 1, 100, 4095, 4096, 4097, 20_000];
 
@@ -79,7 +95,8 @@ pub(super) fn key(index: usize) -> Key {
 
 /// A value of one byte again and again; every fourth has a media type.
 fn value(size: usize, fill: u8) -> Value {
-    let media_type = fill.is_multiple_of(4).then(|| MediaType::new(&format!("a/{fill}")).expect("a media type"));
+    let media_type =
+        fill.is_multiple_of(4).then(|| MediaType::new(&format!("a/{fill}")).expect("a media type"));
     Value::from_stored(vec![fill; size].into(), media_type)
 }
 
@@ -120,20 +137,28 @@ fn write() -> impl Strategy<Value = Write> {
         2 => prop::collection::vec((a_key(), change(), test()), 1..=1),
         1 => prop::collection::vec((a_key(), change(), test()), 2..=6),
     ];
-    (items, prop::option::weighted(0.3, 0..3_u8)).prop_map(|(items, idempotency)| Write { items, idempotency })
+    (items, prop::option::weighted(0.3, 0..3_u8))
+        .prop_map(|(items, idempotency)| Write { items, idempotency })
 }
 
 fn span() -> impl Strategy<Value = Span> {
-    let bounds = (prop::option::of(a_key()), prop::option::of(a_key()), prop::option::of(0..PREFIXES.len()), prop::option::of(a_key()));
-    (bounds, 1..8_usize, any::<bool>(), projection()).prop_map(|((start, end, prefix, after), limit, reverse, projection)| Span {
-        start,
-        end,
-        prefix,
-        after,
-        limit,
-        reverse,
-        projection,
-    })
+    let bounds = (
+        prop::option::of(a_key()),
+        prop::option::of(a_key()),
+        prop::option::of(0..PREFIXES.len()),
+        prop::option::of(a_key()),
+    );
+    (bounds, 1..8_usize, any::<bool>(), projection()).prop_map(
+        |((start, end, prefix, after), limit, reverse, projection)| Span {
+            start,
+            end,
+            prefix,
+            after,
+            limit,
+            reverse,
+            projection,
+        },
+    )
 }
 
 pub(super) fn op() -> impl Strategy<Value = Op> {
@@ -172,13 +197,17 @@ impl Reader {
                 Change::Delete => Mutation::Delete,
                 Change::Check => Mutation::Check,
                 Change::Update { size, fill } => Mutation::Update { value: value(*size, *fill) },
-                Change::Put { size, fill, ttl } => Mutation::Put { value: value(*size, *fill), ttl: time_to_live(*ttl) },
+                Change::Put { size, fill, ttl } => {
+                    Mutation::Put { value: value(*size, *fill), ttl: time_to_live(*ttl) }
+                }
                 Change::Increment(by) => patch(Edit::Increment(*by), Expiry::Keep),
                 Change::Expire(ttl) => patch(Edit::Keep, Expiry::Set(time_to_live(*ttl))),
             };
             items.push(Item { key: key(*index), mutation, condition: self.condition(test) });
         }
-        let idempotency = write.idempotency.map(|number| IdempotencyKey::new(&format!("once-{number}")).expect("a valid key"));
+        let idempotency = write
+            .idempotency
+            .map(|number| IdempotencyKey::new(&format!("once-{number}")).expect("a valid key"));
         Arc::new(WriteBatch::new(items, idempotency).expect("a valid batch"))
     }
 
@@ -187,16 +216,19 @@ impl Reader {
             Test::None => None,
             Test::Absent => Some(Condition::Absent),
             Test::Present => Some(Condition::Present),
-            Test::Revision(back) => {
-                Some(Condition::Revision(self.revisions.iter().rev().nth(*back).copied().unwrap_or(Revision(1_000_000))))
-            }
+            Test::Revision(back) => Some(Condition::Revision(
+                self.revisions.iter().rev().nth(*back).copied().unwrap_or(Revision(1_000_000)),
+            )),
         }
     }
 
     /// A put of a key that nothing else writes.
     pub(super) fn marker(&self) -> Arc<WriteBatch> {
         let mutation = Mutation::Put { value: Value::default(), ttl: None };
-        Arc::new(WriteBatch::one(Item { key: Key::new("reopened").expect("a valid key"), mutation, condition: None }, None))
+        Arc::new(WriteBatch::one(
+            Item { key: Key::new("reopened").expect("a valid key"), mutation, condition: None },
+            None,
+        ))
     }
 
     pub(super) fn read_range(&self, span: &Span) -> RangeQuery {
@@ -204,7 +236,8 @@ impl Reader {
         if start > end && end.is_some() {
             std::mem::swap(&mut start, &mut end);
         }
-        let range = KeyRange::new(start, end, span.prefix.map(|index| PREFIXES[index])).expect("ordered ends");
+        let range = KeyRange::new(start, end, span.prefix.map(|index| PREFIXES[index]))
+            .expect("ordered ends");
         RangeQuery {
             after: span.after.map(key),
             limit: span.limit,

@@ -44,24 +44,42 @@ impl Discard {
         let (archive, history) = (archive::to_read(&self.location)?, self.history);
         let plan = kvstore_archive::Discard::plan(&archive, history).await.map_err(Fatal::from)?;
         let writes = match plan.revisions {
-            Some((first, last)) => format!("is the only one that contains revisions {first} to {last}"),
+            Some((first, last)) => {
+                format!("is the only one that contains revisions {first} to {last}")
+            }
             None => "contains no writes that the other histories lack".into(),
         };
-        let summary = format!("history {history} {writes}, and its last upload was at {}", time_text(plan.last_upload));
+        let summary = format!(
+            "history {history} {writes}, and its last upload was at {}",
+            time_text(plan.last_upload)
+        );
         if plan.is_newest {
             let check = "Check that the server's health reports this history as missing_writes";
-            writeln!(io::stderr(), "warning: history {history} was written last, so it may belong to the running server. {check}")?;
+            writeln!(
+                io::stderr(),
+                "warning: history {history} was written last, so it may belong to the running server. {check}"
+            )?;
         }
-        if !self.yes && !confirm(&format!("{summary}. Delete it permanently?"), &format!("{summary}; add --yes to delete it permanently"))?
+        if !self.yes
+            && !confirm(
+                &format!("{summary}. Delete it permanently?"),
+                &format!("{summary}; add --yes to delete it permanently"),
+            )?
         {
             writeln!(io::stdout(), "nothing was deleted")?;
             return Ok(Exit::Ok);
         }
         let objects = plan.apply(&archive).await.map_err(Fatal::from)?;
         if self.output.is_json() {
-            output::print_line(&json!({"history": history.to_string(), "deleted_objects": objects}))?;
+            output::print_line(
+                &json!({"history": history.to_string(), "deleted_objects": objects}),
+            )?;
         } else {
-            writeln!(io::stdout(), "discarded history {history} ({})", counted(objects as u64, "object", "objects"))?;
+            writeln!(
+                io::stdout(),
+                "discarded history {history} ({})",
+                counted(objects as u64, "object", "objects")
+            )?;
         }
         Ok(Exit::Ok)
     }

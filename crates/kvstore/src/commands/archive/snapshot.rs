@@ -63,8 +63,11 @@ impl Snapshot {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
-        let Some(taken) = health.last_snapshot_at.filter(|taken| Some(taken) != previous.as_ref()) else {
-            bail!("the server restarted or lost its leadership before the snapshot was complete; run the command again");
+        let Some(taken) = health.last_snapshot_at.filter(|taken| Some(taken) != previous.as_ref())
+        else {
+            bail!(
+                "the server restarted or lost its leadership before the snapshot was complete; run the command again"
+            );
         };
         if self.output.is_json() {
             output::print_line(&json!({"snapshot_at": taken}))?;

@@ -38,26 +38,51 @@ impl Status {
         } else {
             histories.iter().try_for_each(print)?;
             if !histories.iter().any(|history| history.is_default) {
-                writeln!(io::stdout(), "More than one history may be the latest, so a restore requires --history.")?;
+                writeln!(
+                    io::stdout(),
+                    "More than one history may be the latest, so a restore requires --history."
+                )?;
             }
         }
-        Ok(if histories.first().is_some_and(|newest| newest.is_end_restorable) { Exit::Ok } else { Exit::Damaged })
+        Ok(if histories.first().is_some_and(|newest| newest.is_end_restorable) {
+            Exit::Ok
+        } else {
+            Exit::Damaged
+        })
     }
 }
 
 fn print(history: &HistoryOverview) -> io::Result<()> {
-    let (mut out, snapshots) = (io::stdout().lock(), counted(history.snapshots as u64, "snapshot", "snapshots"));
-    writeln!(out, "history {}{}", history.id, if history.is_default { " (restored by default)" } else { "" })?;
-    writeln!(out, "  store {}, {snapshots}, last upload at {}", history.store, time_text(history.last_upload))?;
+    let (mut out, snapshots) =
+        (io::stdout().lock(), counted(history.snapshots as u64, "snapshot", "snapshots"));
+    writeln!(
+        out,
+        "history {}{}",
+        history.id,
+        if history.is_default { " (restored by default)" } else { "" }
+    )?;
+    writeln!(
+        out,
+        "  store {}, {snapshots}, last upload at {}",
+        history.store,
+        time_text(history.last_upload)
+    )?;
     for Span { from, to, .. } in &history.restorable {
         let (start, end) = (time_text(from.stamp), time_text(to.stamp));
-        writeln!(out, "  restorable from {start} (revision {}) to {end} (revision {})", from.revision, to.revision)?;
+        writeln!(
+            out,
+            "  restorable from {start} (revision {}) to {end} (revision {})",
+            from.revision, to.revision
+        )?;
     }
     if let Some(loss) = &history.loss {
         writeln!(out, "  problem: {}", escape_for_terminal(loss))?;
     }
     if !history.is_end_restorable {
-        writeln!(out, "  problem: the latest state cannot be restored. If the server is running, run `kvstore archive snapshot`")?;
+        writeln!(
+            out,
+            "  problem: the latest state cannot be restored. If the server is running, run `kvstore archive snapshot`"
+        )?;
     }
     Ok(())
 }

@@ -22,7 +22,11 @@ pub(super) enum Step {
 }
 
 /// Unpacks an archive into a directory that is there and empty.
-pub(super) fn unpack(archive: impl Read, dir: &Path, tell: &mut dyn FnMut(Step)) -> Result<Manifest, Fatal> {
+pub(super) fn unpack(
+    archive: impl Read,
+    dir: &Path,
+    tell: &mut dyn FnMut(Step),
+) -> Result<Manifest, Fatal> {
     let mut archive = Archive::new(archive);
     // Without extended headers, whose length only the sender bounds: no backup has one.
     let entries = archive.entries().map_err(broken_off)?.raw(true);
@@ -42,7 +46,9 @@ pub(super) fn unpack(archive: impl Read, dir: &Path, tell: &mut dyn FnMut(Step))
     let sent = Sums::parse(&unpacking.list(SUMS)?).map_err(|error| damaged(error.to_string()))?;
     for path in manifest.files.iter().map(|file| file.path()).chain([MANIFEST.to_owned()]) {
         if sent.get(&path).is_none() || sent.get(&path) != received.get(&path) {
-            return Err(damaged(format!("{path} does not have the checksum that it was sent with")));
+            return Err(damaged(format!(
+                "{path} does not have the checksum that it was sent with"
+            )));
         }
     }
     match unpacking.entries.next() {
@@ -75,12 +81,16 @@ impl<'a, R: Read> Unpacking<'a, R> {
     fn list(&mut self, path: &str) -> Result<Vec<u8>, Fatal> {
         let mut entry = self.next(path)?;
         if entry.size() > BACKUP_LIST_BYTES_MAX {
-            return Err(damaged(format!("{path} has {} bytes; the limit is {BACKUP_LIST_BYTES_MAX}", entry.size())));
+            return Err(damaged(format!(
+                "{path} has {} bytes; the limit is {BACKUP_LIST_BYTES_MAX}",
+                entry.size()
+            )));
         }
         let mut bytes = Vec::new();
         entry.read_to_end(&mut bytes).map_err(broken_off)?;
         let target = self.dir.join(path);
-        let written = File::create_new(&target).and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
+        let written = File::create_new(&target)
+            .and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
         written.map_err(|error| unwritable(&target, &error))?;
         let mut summing = Summing::default();
         summing.update(&bytes);
@@ -115,15 +125,26 @@ impl<'a, R: Read> Unpacking<'a, R> {
 }
 
 fn broken_off(error: io::Error) -> Fatal {
-    Fatal::new(Exit::Error, format!("the backup broke off ({error}); what had come was removed. Look into the server's log, and try again"))
+    Fatal::new(
+        Exit::Error,
+        format!(
+            "the backup broke off ({error}); what had come was removed. Look into the server's log, and try again"
+        ),
+    )
 }
 
 fn damaged(reason: String) -> Fatal {
-    Fatal::new(Exit::Damaged, format!("the backup arrived damaged: {reason}; what had come was removed. Try again"))
+    Fatal::new(
+        Exit::Damaged,
+        format!("the backup arrived damaged: {reason}; what had come was removed. Try again"),
+    )
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Fatal {
-    Fatal::new(Exit::DataDir, format!("{} can't be written: {error}; what had come was removed", path.display()))
+    Fatal::new(
+        Exit::DataDir,
+        format!("{} can't be written: {error}; what had come was removed", path.display()),
+    )
 }
 
 #[cfg(test)]

@@ -96,7 +96,8 @@ impl Zipfian {
         if scaled < zeta_of_two() || self.items == 2 {
             return 1;
         }
-        let rank = self.items as f64 * (self.eta * share - self.eta + 1.0).powf(1.0 / (1.0 - THETA));
+        let rank =
+            self.items as f64 * (self.eta * share - self.eta + 1.0).powf(1.0 / (1.0 - THETA));
         (rank as u64).min(self.items - 1)
     }
 }
@@ -145,7 +146,10 @@ mod tests {
         for number in drawn {
             *counts.entry(*number).or_insert(0_u32) += 1;
         }
-        let mut shares: Vec<_> = counts.into_iter().map(|(number, count)| (number, f64::from(count) / DRAWS as f64)).collect();
+        let mut shares: Vec<_> = counts
+            .into_iter()
+            .map(|(number, count)| (number, f64::from(count) / DRAWS as f64))
+            .collect();
         shares.sort_by(|one, other| other.1.total_cmp(&one.1));
         shares
     }
@@ -160,14 +164,21 @@ mod tests {
             for records in [1, 2, 3] {
                 let chooser = Chooser::new(*distribution, records);
                 let mut random = StdRng::seed_from_u64(3);
-                assert!((0..1_000).all(|_| chooser.draw(records, &mut random) < records), "{distribution:?} of {records}");
+                assert!(
+                    (0..1_000).all(|_| chooser.draw(records, &mut random) < records),
+                    "{distribution:?} of {records}"
+                );
             }
         }
     }
 
     #[test]
     fn the_sum_is_the_one_that_ycsb_was_measured_with() {
-        assert!((zeta(SCATTERED_ITEMS) - 26.469_028_201_783_02).abs() < 1e-6, "{}", zeta(SCATTERED_ITEMS));
+        assert!(
+            (zeta(SCATTERED_ITEMS) - 26.469_028_201_783_02).abs() < 1e-6,
+            "{}",
+            zeta(SCATTERED_ITEMS)
+        );
         let slow: f64 = (1..=100_000_u64).map(|item| (item as f64).powf(-THETA)).sum();
         assert!((zeta(100_000) - slow).abs() < 1e-9, "{} and {slow}", zeta(100_000));
     }
@@ -176,9 +187,14 @@ mod tests {
     fn the_most_popular_record_has_the_zipfians_share_and_lies_anywhere() {
         let shares = shares(&drawn(Distribution::Zipfian, RECORDS, 5));
         // The first rank's own, and its part of what the many low ranks scatter over all records.
-        let (first, second) = (1.0 / zeta(SCATTERED_ITEMS), 1.0 / zeta(SCATTERED_ITEMS) / 2.0_f64.powf(THETA));
+        let (first, second) =
+            (1.0 / zeta(SCATTERED_ITEMS), 1.0 / zeta(SCATTERED_ITEMS) / 2.0_f64.powf(THETA));
         assert!((shares[0].1 - first).abs() < 0.004, "{:?}, where {first} was expected", shares[0]);
-        assert!((shares[1].1 - second).abs() < 0.004, "{:?}, where {second} was expected", shares[1]);
+        assert!(
+            (shares[1].1 - second).abs() < 0.004,
+            "{:?}, where {second} was expected",
+            shares[1]
+        );
         assert_eq!((shares[0].0, shares[1].0), (scatter(0) % RECORDS, scatter(1) % RECORDS));
         assert!(shares.len() > 900, "only {} of {RECORDS} records were ever drawn", shares.len());
     }
@@ -197,7 +213,12 @@ mod tests {
     fn the_uniform_prefers_none() {
         let shares = shares(&drawn(Distribution::Uniform, RECORDS, 5));
         assert_eq!(shares.len() as u64, RECORDS);
-        assert!(shares[0].1 < 0.0015 && shares[999].1 > 0.0006, "{:?} to {:?}", shares[0], shares[999]);
+        assert!(
+            shares[0].1 < 0.0015 && shares[999].1 > 0.0006,
+            "{:?} to {:?}",
+            shares[0],
+            shares[999]
+        );
     }
 
     #[test]

@@ -53,11 +53,20 @@ const PREFIX_CHARS_MAX: usize = 200;
 /// The benchmark loads records under a prefix, runs the workload, and deletes the records, even after Ctrl-C. It does not touch other keys,
 /// but its load slows down other clients.
 #[derive(Debug, Args)]
-#[command(after_help = "Exit codes: 0 success; 2 invalid usage, or no operation succeeded; 7 the server is unreachable; 130 \
-interrupted by a signal.")]
+#[command(
+    after_help = "Exit codes: 0 success; 2 invalid usage, or no operation succeeded; 7 the server is unreachable; 130 \
+interrupted by a signal."
+)]
 pub(super) struct Bench {
     /// YCSB workload to run
-    #[arg(long, short, value_name = "LETTER", default_value = "a", ignore_case = true, help_heading = "Workload options")]
+    #[arg(
+        long,
+        short,
+        value_name = "LETTER",
+        default_value = "a",
+        ignore_case = true,
+        help_heading = "Workload options"
+    )]
     workload: Workload,
 
     /// Number of records
@@ -146,18 +155,35 @@ impl Bench {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         check(&client).await?;
-        let records = Arc::new(Records::new(&self.prefix, self.records, self.value_bytes as usize, self.seed));
+        let records = Arc::new(Records::new(
+            &self.prefix,
+            self.records,
+            self.value_bytes as usize,
+            self.seed,
+        ));
         self.prepare(&client, &records).await?;
         // Each connection has a client of its own, whose pool then holds one connection.
         // A repeat would hide a failure in a latency.
-        let unrepeating = |_| Ok(self.server.client()?.with_retries(kvstore_client::Retries::AtMost(0)));
+        let unrepeating =
+            |_| Ok(self.server.client()?.with_retries(kvstore_client::Retries::AtMost(0)));
         let clients = (0..self.connections).map(unrepeating).collect::<anyhow::Result<_>>()?;
         let signals = Signals::register().context("signals can't be caught")?;
-        let mut session = Session { signals, stop: CancellationToken::new(), left: false, client, clients, records };
+        let mut session = Session {
+            signals,
+            stop: CancellationToken::new(),
+            left: false,
+            client,
+            clients,
+            records,
+        };
         let measured = self.measure(&mut session).await;
         let deleted = if self.keep || self.no_load { Ok(()) } else { session.delete().await };
-        let deleted =
-            deleted.with_context(|| format!("records are left under {:?}; delete them by a short run with --replace", self.prefix));
+        let deleted = deleted.with_context(|| {
+            format!(
+                "records are left under {:?}; delete them by a short run with --replace",
+                self.prefix
+            )
+        });
         match measured {
             Ok(measured) => {
                 let exit = self.tell(&session, measured)?;
@@ -186,13 +212,20 @@ impl Bench {
                 self.prefix
             ),
             Found::Foreign(key) => {
-                bail!("there are keys under {:?} that this did not load ({:?}); name another --prefix", self.prefix, key.as_str())
+                bail!(
+                    "there are keys under {:?} that this did not load ({:?}); name another --prefix",
+                    self.prefix,
+                    key.as_str()
+                )
             }
         }
     }
 
     /// Loads and runs. `None` where it was stopped before the run.
-    async fn measure(&self, session: &mut Session) -> anyhow::Result<Option<(Option<Load>, Outcome)>> {
+    async fn measure(
+        &self,
+        session: &mut Session,
+    ) -> anyhow::Result<Option<(Option<Load>, Outcome)>> {
         let load = if self.no_load { None } else { Some(session.load(self.records).await?) };
         if session.stop.is_cancelled() {
             return Ok(None);
@@ -201,7 +234,9 @@ impl Bench {
             workload: self.workload,
             chooser: Chooser::new(self.distribution, self.records),
             records: Arc::clone(&session.records),
-            limit: self.operations.map_or(Limit::Time(Duration::from_secs(self.seconds)), Limit::Operations),
+            limit: self
+                .operations
+                .map_or(Limit::Time(Duration::from_secs(self.seconds)), Limit::Operations),
             rate: self.rate.map(f64::from),
             seed: self.seed,
         };
@@ -209,7 +244,11 @@ impl Bench {
         Ok(Some((load, outcome)))
     }
 
-    fn tell(&self, session: &Session, measured: Option<(Option<Load>, Outcome)>) -> anyhow::Result<Exit> {
+    fn tell(
+        &self,
+        session: &Session,
+        measured: Option<(Option<Load>, Outcome)>,
+    ) -> anyhow::Result<Exit> {
         let interrupted = session.stop.is_cancelled();
         let Some((load, outcome)) = measured else {
             writeln!(io::stderr(), "interrupted while loading; nothing was measured")?;
@@ -246,7 +285,8 @@ impl Session {
     async fn load(&mut self, records: u64) -> anyhow::Result<Load> {
         let bar = bar::counted(records, "loading");
         let begun = Instant::now();
-        let (stop, all, clients) = (self.stop.clone(), Arc::clone(&self.records), self.clients.clone());
+        let (stop, all, clients) =
+            (self.stop.clone(), Arc::clone(&self.records), self.clients.clone());
         let loaded = self.drive(all.load(&clients, &bar, &stop)).await;
         bar.finish_and_clear();
         Ok(Load::new(loaded?, begun.elapsed()))
@@ -282,7 +322,10 @@ impl Session {
     }
 
     /// Waits for a piece of work. The first signal asks it to stop, the second one leaves it.
-    async fn drive<T>(&mut self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    async fn drive<T>(
+        &mut self,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
         tokio::pin!(work);
         loop {
             tokio::select! {

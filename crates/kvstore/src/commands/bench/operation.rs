@@ -35,7 +35,8 @@ pub(super) async fn perform(
     chooser: &Chooser,
     random: &mut impl Rng,
 ) -> Result<Done, Failure> {
-    let number = if kind == Kind::Insert { records.next() } else { chooser.draw(records.count(), random) };
+    let number =
+        if kind == Kind::Insert { records.next() } else { chooser.draw(records.count(), random) };
     let key = records.key(number)?;
     match kind {
         Kind::Read => {
@@ -53,7 +54,8 @@ pub(super) async fn perform(
                 page_entries_max: Some(random.random_range(1..=SCAN_ENTRIES_MAX)),
                 ..PageQuery::default()
             };
-            let entries = client.pages(&query).next_page().await?.map_or(0, |entries| entries.len());
+            let entries =
+                client.pages(&query).next_page().await?.map_or(0, |entries| entries.len());
             Ok(Done { entries: entries as u64, retries: 0 })
         }
         Kind::ReadModifyWrite => read_modify_write(client, &key, records, random).await,
@@ -61,7 +63,12 @@ pub(super) async fn perform(
 }
 
 /// Reads a record and writes it if nobody else did meanwhile; otherwise begins again.
-async fn read_modify_write(client: &Client, key: &Key, records: &Records, random: &mut impl Rng) -> Result<Done, Failure> {
+async fn read_modify_write(
+    client: &Client,
+    key: &Key,
+    records: &Records,
+    random: &mut impl Rng,
+) -> Result<Done, Failure> {
     let mut retries = Retries(0);
     loop {
         let attempt = attempt(client, key, records.value(random)).await;
@@ -80,7 +87,8 @@ enum Attempt {
 
 async fn attempt(client: &Client, key: &Key, value: Bytes) -> Result<Attempt, Failure> {
     let read = client.get_raw(key).await?.ok_or_else(|| Failure::absent(key))?;
-    let options = PutOptions { condition: Some(Condition::Revision(read.revision)), ..PutOptions::default() };
+    let options =
+        PutOptions { condition: Some(Condition::Revision(read.revision)), ..PutOptions::default() };
     match client.put(key, value, &options).await {
         Ok(_) => Ok(Attempt::Done),
         Err(ClientError::ConditionFailed { .. }) => Ok(Attempt::CameTooLate),
@@ -101,7 +109,9 @@ impl Retries {
                 None
             }
             Ok(Attempt::CameTooLate) => {
-                let text = format!("another write came between {ATTEMPTS_MAX} times; use fewer connections or more records");
+                let text = format!(
+                    "another write came between {ATTEMPTS_MAX} times; use fewer connections or more records"
+                );
                 Some(Err(Failure { kind: "condition failed".into(), text, retries: self.0 }))
             }
             Err(failure) => Some(Err(Failure { retries: self.0, ..failure })),
@@ -111,7 +121,10 @@ impl Retries {
 
 impl Failure {
     fn absent(key: &Key) -> Self {
-        let text = format!("the record {:?} is not there; was it deleted meanwhile, or are there fewer --records?", key.as_str());
+        let text = format!(
+            "the record {:?} is not there; was it deleted meanwhile, or are there fewer --records?",
+            key.as_str()
+        );
         Self { kind: "absent".into(), text, retries: 0 }
     }
 }
@@ -139,17 +152,27 @@ mod tests {
 
     #[test]
     fn a_write_that_came_too_late_is_done_again_and_counted() {
-        let too_late_until = |last: u64| move |attempt| Ok(if attempt < last { Attempt::CameTooLate } else { Attempt::Done });
+        let too_late_until = |last: u64| {
+            move |attempt| Ok(if attempt < last { Attempt::CameTooLate } else { Attempt::Done })
+        };
         assert_eq!(run(too_late_until(1)), Ok(Done { retries: 0, entries: 0 }));
         assert_eq!(run(too_late_until(4)), Ok(Done { retries: 3, entries: 0 }));
         let given_up = run(too_late_until(u64::MAX)).expect_err("nobody gets through");
-        assert_eq!((given_up.kind.as_str(), given_up.retries), ("condition failed", ATTEMPTS_MAX - 1));
+        assert_eq!(
+            (given_up.kind.as_str(), given_up.retries),
+            ("condition failed", ATTEMPTS_MAX - 1)
+        );
     }
 
     #[test]
     fn an_error_ends_the_attempts_and_keeps_their_count() {
         let key = Key::new("k").expect("a key");
-        let failed = run(|attempt| if attempt < 3 { Ok(Attempt::CameTooLate) } else { Err(Failure::absent(&key)) });
+        let failed =
+            run(
+                |attempt| {
+                    if attempt < 3 { Ok(Attempt::CameTooLate) } else { Err(Failure::absent(&key)) }
+                },
+            );
         let failed = failed.expect_err("the key is absent");
         assert_eq!((failed.kind.as_str(), failed.retries), ("absent", 2));
     }

@@ -43,14 +43,21 @@ pub(super) struct Pace {
 
 impl Pace {
     /// Starts now. In an open loop a thread lets the operations go, since the runtime's timer is no finer than a millisecond.
-    pub(super) fn start(limit: Limit, rate: Option<f64>, workers: usize) -> anyhow::Result<Arc<Self>> {
+    pub(super) fn start(
+        limit: Limit,
+        rate: Option<f64>,
+        workers: usize,
+    ) -> anyhow::Result<Arc<Self>> {
         let (start, due) = (Instant::now(), Semaphore::new(0));
         let (next, released, begun) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
         let pace = Arc::new(Self { start, limit, rate, next, due, released, begun });
         if let Some(rate) = rate {
             let pace = Arc::clone(&pace);
             let release = move || pace.release(rate, workers);
-            thread::Builder::new().name("pace".into()).spawn(release).context("a thread can't be started")?;
+            thread::Builder::new()
+                .name("pace".into())
+                .spawn(release)
+                .context("a thread can't be started")?;
         }
         Ok(pace)
     }
@@ -155,7 +162,8 @@ mod tests {
     #[test]
     fn nothing_begins_once_it_is_stopped() {
         for rate in [None, Some(1.0)] {
-            let pace = Pace::start(Limit::Time(Duration::from_secs(3_600)), rate, 1).expect("a thread");
+            let pace =
+                Pace::start(Limit::Time(Duration::from_secs(3_600)), rate, 1).expect("a thread");
             pace.stop();
             assert!(count(&pace).is_empty(), "{rate:?}");
         }

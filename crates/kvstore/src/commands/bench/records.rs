@@ -58,9 +58,16 @@ pub(super) enum Found {
 impl Records {
     pub(super) fn new(prefix: &str, loaded: u64, value_bytes: usize, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        let letter = |_| ALPHABET.get(random.random_range(0..ALPHABET.len())).copied().unwrap_or_default();
+        let letter =
+            |_| ALPHABET.get(random.random_range(0..ALPHABET.len())).copied().unwrap_or_default();
         let random = (0..value_bytes + SPARE_BYTES).map(letter).collect();
-        Self { prefix: prefix.to_owned(), loaded, count: AtomicU64::new(loaded), value_bytes, random }
+        Self {
+            prefix: prefix.to_owned(),
+            loaded,
+            count: AtomicU64::new(loaded),
+            value_bytes,
+            random,
+        }
     }
 
     pub(super) fn count(&self) -> u64 {
@@ -93,12 +100,21 @@ impl Records {
     }
 
     fn is_ours(&self, key: &Key) -> bool {
-        let digits = key.as_str().strip_prefix(&self.prefix).and_then(|rest| rest.strip_prefix(NAME));
-        digits.is_some_and(|digits| digits.len() == DIGITS && digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')))
+        let digits =
+            key.as_str().strip_prefix(&self.prefix).and_then(|rest| rest.strip_prefix(NAME));
+        digits.is_some_and(|digits| {
+            digits.len() == DIGITS
+                && digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+        })
     }
 
     fn query(&self) -> PageQuery {
-        PageQuery { prefix: Some(self.prefix.clone()), keys_only: true, page_entries_max: Some(PAGE_ENTRIES_MAX), ..PageQuery::default() }
+        PageQuery {
+            prefix: Some(self.prefix.clone()),
+            keys_only: true,
+            page_entries_max: Some(PAGE_ENTRIES_MAX),
+            ..PageQuery::default()
+        }
     }
 
     /// Looks at every key under the prefix, up to the first one that is foreign.
@@ -131,12 +147,19 @@ impl Records {
     }
 
     /// Stores all records, and gives how many were stored: fewer where it was stopped.
-    pub(super) async fn load(self: &Arc<Self>, clients: &[Client], bar: &ProgressBar, stop: &CancellationToken) -> anyhow::Result<u64> {
-        let items = (IMPORT_BATCH_BYTES_MAX / self.value_bytes.max(1)).clamp(1, IMPORT_BATCH_ITEMS_MAX) as u64;
+    pub(super) async fn load(
+        self: &Arc<Self>,
+        clients: &[Client],
+        bar: &ProgressBar,
+        stop: &CancellationToken,
+    ) -> anyhow::Result<u64> {
+        let items = (IMPORT_BATCH_BYTES_MAX / self.value_bytes.max(1))
+            .clamp(1, IMPORT_BATCH_ITEMS_MAX) as u64;
         let next = Arc::new(AtomicU64::new(0));
         let mut loaders = JoinSet::new();
         for client in clients.iter().take(BATCHES_UNDER_WAY_MAX) {
-            let (client, records, next, bar, stop) = (client.clone(), Arc::clone(self), Arc::clone(&next), bar.clone(), stop.clone());
+            let (client, records, next, bar, stop) =
+                (client.clone(), Arc::clone(self), Arc::clone(&next), bar.clone(), stop.clone());
             loaders.spawn(async move {
                 let mut stored = 0;
                 while !stop.is_cancelled() {
@@ -157,28 +180,57 @@ impl Records {
 
     async fn store(&self, client: &Client, from: u64, to: u64) -> anyhow::Result<()> {
         let mut random = StdRng::seed_from_u64(from);
-        let item = |number| Ok(BatchItem { key: self.key(number)?, value: self.value(&mut random), ttl: None, condition: None });
+        let item = |number| {
+            Ok(BatchItem {
+                key: self.key(number)?,
+                value: self.value(&mut random),
+                ttl: None,
+                condition: None,
+            })
+        };
         let items: Vec<_> = (from..to).map(item).collect::<Result<_, ClientError>>()?;
         // To store the same records twice does no harm.
         let stored = patiently(|| client.batch(&items, None)).await;
-        stored.map(drop).map_err(|error| anyhow!("the records can't be loaded: {:#}", explain(error)))
+        stored
+            .map(drop)
+            .map_err(|error| anyhow!("the records can't be loaded: {:#}", explain(error)))
     }
 
     /// Deletes all records under the prefix, whichever run they are of, and gives how many. Foreign keys stay.
-    pub(super) async fn delete(self: &Arc<Self>, client: &Client, bar: &ProgressBar, stop: &CancellationToken) -> anyhow::Result<u64> {
+    pub(super) async fn delete(
+        self: &Arc<Self>,
+        client: &Client,
+        bar: &ProgressBar,
+        stop: &CancellationToken,
+    ) -> anyhow::Result<u64> {
         let mut pages = client.pages(&self.query());
         let mut deleted = 0;
         while !stop.is_cancelled()
             && let Some(entries) = patiently_page(&mut pages).await?
         {
-            let keys: Arc<Vec<Key>> = Arc::new(entries.into_iter().map(|entry| entry.key).filter(|key| self.is_ours(key)).collect());
+            let keys: Arc<Vec<Key>> = Arc::new(
+                entries
+                    .into_iter()
+                    .map(|entry| entry.key)
+                    .filter(|key| self.is_ours(key))
+                    .collect(),
+            );
             let next = Arc::new(AtomicU64::new(0));
             let mut deleters = JoinSet::new();
             for _ in 0..DELETES_UNDER_WAY.min(keys.len()) {
-                let (client, keys, next, bar, stop) = (client.clone(), Arc::clone(&keys), Arc::clone(&next), bar.clone(), stop.clone());
+                let (client, keys, next, bar, stop) = (
+                    client.clone(),
+                    Arc::clone(&keys),
+                    Arc::clone(&next),
+                    bar.clone(),
+                    stop.clone(),
+                );
                 deleters.spawn(async move {
                     let (options, mut deleted) = (DeleteOptions::default(), 0);
-                    while let Some(key) = keys.get(next.fetch_add(1, Ordering::Relaxed) as usize).filter(|_| !stop.is_cancelled()) {
+                    while let Some(key) = keys
+                        .get(next.fetch_add(1, Ordering::Relaxed) as usize)
+                        .filter(|_| !stop.is_cancelled())
+                    {
                         patiently(|| client.delete(key, &options)).await.map_err(explain)?;
                         deleted += 1;
                         bar.inc(1);
@@ -192,11 +244,15 @@ impl Records {
     }
 }
 
-async fn patiently_page(pages: &mut kvstore_client::Pages) -> anyhow::Result<Option<Vec<kvstore_client::Entry>>> {
+async fn patiently_page(
+    pages: &mut kvstore_client::Pages,
+) -> anyhow::Result<Option<Vec<kvstore_client::Entry>>> {
     let mut attempt = 1;
     loop {
         match pages.next_page().await {
-            Err(error) if error.is_retryable() && attempt < ATTEMPTS_MAX => tokio::time::sleep(pause(attempt)).await,
+            Err(error) if error.is_retryable() && attempt < ATTEMPTS_MAX => {
+                tokio::time::sleep(pause(attempt)).await
+            }
             page => return page.map_err(explain),
         }
         attempt += 1;
@@ -204,11 +260,15 @@ async fn patiently_page(pages: &mut kvstore_client::Pages) -> anyhow::Result<Opt
 }
 
 /// Sends a request that may be sent again, until it is answered or was sent a few times.
-async fn patiently<T, F: Future<Output = Result<T, ClientError>>>(request: impl Fn() -> F) -> Result<T, ClientError> {
+async fn patiently<T, F: Future<Output = Result<T, ClientError>>>(
+    request: impl Fn() -> F,
+) -> Result<T, ClientError> {
     let mut attempt = 1;
     loop {
         match request().await {
-            Err(error) if error.is_retryable() && attempt < ATTEMPTS_MAX => tokio::time::sleep(pause(attempt)).await,
+            Err(error) if error.is_retryable() && attempt < ATTEMPTS_MAX => {
+                tokio::time::sleep(pause(attempt)).await
+            }
             answer => return answer,
         }
         attempt += 1;
@@ -238,7 +298,13 @@ mod tests {
         for number in [0, 1, 9, u64::MAX - 1] {
             assert!(records.is_ours(&records.key(number).expect("a key")), "{number}");
         }
-        for foreign in ["bench/", "bench/user", "bench/user00000000000000zz", "bench/user00000000000000000", "other/user0000000000000000"] {
+        for foreign in [
+            "bench/",
+            "bench/user",
+            "bench/user00000000000000zz",
+            "bench/user00000000000000000",
+            "other/user0000000000000000",
+        ] {
             assert!(!records.is_ours(&Key::new(foreign).expect("a key")), "{foreign}");
         }
     }

@@ -100,7 +100,11 @@ struct Bucket {
 
 impl Load {
     pub(super) fn new(records: u64, took: Duration) -> Self {
-        Self { records, seconds: rounded(took.as_secs_f64()), per_second: per_second(records, took) }
+        Self {
+            records,
+            seconds: rounded(took.as_secs_f64()),
+            per_second: per_second(records, took),
+        }
     }
 }
 
@@ -108,7 +112,9 @@ impl Report {
     pub(super) fn new(head: Head, outcome: &Outcome) -> Self {
         let Outcome { tally, took, unsent } = outcome;
         let lanes = || tally.lanes();
-        let kinds = lanes().map(|(kind, lane)| (kind.name(), KindReport::new(kind.name(), lane, *took))).collect();
+        let kinds = lanes()
+            .map(|(kind, lane)| (kind.name(), KindReport::new(kind.name(), lane, *took)))
+            .collect();
         let first_errors = lanes().flat_map(|(kind, lane)| {
             lane.errors.iter().map(move |(error, errors)| {
                 // What a server says, and so what others stored.
@@ -164,7 +170,10 @@ impl Report {
     }
 
     fn headline(&self) -> String {
-        let pacing = self.head.rate.map_or_else(|| "as fast as they are answered".to_owned(), |rate| format!("{rate} operations/s"));
+        let pacing = self.head.rate.map_or_else(
+            || "as fast as they are answered".to_owned(),
+            |rate| format!("{rate} operations/s"),
+        );
         format!(
             "workload {} on {}: {} records of {} bytes, {}, {} connections, {pacing}, seed {}",
             self.head.workload.letter(),
@@ -180,8 +189,20 @@ impl Report {
     fn table(&self) -> String {
         let mut table = Table::new();
         // Columns of numbers are never broken into lines.
-        table.load_style(presets::UTF8_HORIZONTAL_ONLY).set_content_arrangement(ContentArrangement::Disabled);
-        table.set_header(["OPERATION", "COUNT", "PER S", "P50", "P95", "P99", "P99.9", "MAX", "ERRORS"]);
+        table
+            .load_style(presets::UTF8_HORIZONTAL_ONLY)
+            .set_content_arrangement(ContentArrangement::Disabled);
+        table.set_header([
+            "OPERATION",
+            "COUNT",
+            "PER S",
+            "P50",
+            "P95",
+            "P99",
+            "P99.9",
+            "MAX",
+            "ERRORS",
+        ]);
         table.add_rows(self.kinds.iter().map(|(name, kind)| kind.row(name)));
         for column in table.column_iter_mut().skip(1) {
             column.set_cell_alignment(CellAlignment::Right);
@@ -193,7 +214,10 @@ impl Report {
         let mut notes = self.first_errors.clone();
         for kind in self.kinds.values() {
             if let Some(retries) = kind.retries {
-                notes.push(format!("{} retries: another write came between the read and the write", HumanCount(retries)));
+                notes.push(format!(
+                    "{} retries: another write came between the read and the write",
+                    HumanCount(retries)
+                ));
             }
             if let Some(entries) = kind.entries {
                 notes.push(format!("{} entries scanned", HumanCount(entries)));
@@ -214,14 +238,28 @@ impl KindReport {
     fn new(name: &str, lane: &Lane, took: Duration) -> Self {
         let latencies = &lane.latencies;
         let at = |quantile| latencies.value_at_quantile(quantile);
-        let latency = Latency { p50: at(0.5), p95: at(0.95), p99: at(0.99), p999: at(0.999), max: latencies.max() };
+        let latency = Latency {
+            p50: at(0.5),
+            p95: at(0.95),
+            p99: at(0.99),
+            p999: at(0.999),
+            max: latencies.max(),
+        };
         Self {
             count: latencies.len(),
             per_second: per_second(latencies.len(), took),
             latency_us: (!latencies.is_empty()).then_some(latency),
-            buckets: lane.octaves().into_iter().map(|(from_us, count)| Bucket { from_us, to_us: from_us * 2, count }).collect(),
+            buckets: lane
+                .octaves()
+                .into_iter()
+                .map(|(from_us, count)| Bucket { from_us, to_us: from_us * 2, count })
+                .collect(),
             errors: lane.failed(),
-            errors_by_kind: lane.errors.iter().map(|(kind, errors)| (kind.clone(), errors.count)).collect(),
+            errors_by_kind: lane
+                .errors
+                .iter()
+                .map(|(kind, errors)| (kind.clone(), errors.count))
+                .collect(),
             retries: (name == "read-modify-write").then_some(lane.retries),
             entries: (name == "scan").then_some(lane.entries),
         }
@@ -240,9 +278,17 @@ impl KindReport {
     }
 
     fn row(&self, name: &str) -> Vec<String> {
-        let latencies = self.latency_us.as_ref().map(|found| [found.p50, found.p95, found.p99, found.p999, found.max]);
-        let latencies = latencies.map_or_else(|| vec!["-".to_owned(); 5], |found| found.map(micros).to_vec());
-        let mut row = vec![name.to_owned(), HumanCount(self.count).to_string(), HumanCount(self.per_second as u64).to_string()];
+        let latencies = self
+            .latency_us
+            .as_ref()
+            .map(|found| [found.p50, found.p95, found.p99, found.p999, found.max]);
+        let latencies =
+            latencies.map_or_else(|| vec!["-".to_owned(); 5], |found| found.map(micros).to_vec());
+        let mut row = vec![
+            name.to_owned(),
+            HumanCount(self.count).to_string(),
+            HumanCount(self.per_second as u64).to_string(),
+        ];
         row.extend(latencies);
         row.push(HumanCount(self.errors).to_string());
         row
@@ -299,18 +345,31 @@ mod tests {
 
     #[test]
     fn a_run_in_which_all_failed_is_told_apart_and_says_why() {
-        let failure = || Err(Failure { kind: "HTTP 503".into(), text: "too busy".into(), retries: 0 });
+        let failure =
+            || Err(Failure { kind: "HTTP 503".into(), text: "too busy".into(), retries: 0 });
         let failed = report(vec![failure(), failure()]);
         let text = failed.text();
-        assert!(failed.all_failed() && text.contains("2 × HTTP 503 (read-modify-write), first: too busy"), "{text}");
+        assert!(
+            failed.all_failed()
+                && text.contains("2 × HTTP 503 (read-modify-write), first: too busy"),
+            "{text}"
+        );
         assert!(text.contains("7 operations were due and never sent"), "{text}");
         let some = report(vec![failure(), Ok(Done { retries: 3, entries: 0 })]);
         let text = some.text();
         assert!(!some.all_failed() && text.contains("3 retries"), "{text}");
-        assert!(text.contains("latency of read-modify-write:\n2.05 ms to 4.10 ms  █") && text.matches("latency of").count() == 1, "{text}");
+        assert!(
+            text.contains("latency of read-modify-write:\n2.05 ms to 4.10 ms  █")
+                && text.matches("latency of").count() == 1,
+            "{text}"
+        );
         let json = serde_json::to_value(&some).expect("JSON");
         let buckets = json.pointer("/kinds/read-modify-write/buckets").expect("buckets");
-        assert_eq!(*buckets, serde_json::json!([{"from_us": 2048, "to_us": 4096, "count": 1}]), "{json}");
+        assert_eq!(
+            *buckets,
+            serde_json::json!([{"from_us": 2048, "to_us": 4096, "count": 1}]),
+            "{json}"
+        );
         assert!(!report(Vec::new()).all_failed(), "nothing was tried");
     }
 

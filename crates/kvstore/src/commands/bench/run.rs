@@ -40,13 +40,24 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Runs to the end, or until it is stopped; operations under way are waited for.
-    pub(super) async fn run(&self, clients: &[Client], bar: &ProgressBar, stop: &CancellationToken) -> anyhow::Result<Outcome> {
+    pub(super) async fn run(
+        &self,
+        clients: &[Client],
+        bar: &ProgressBar,
+        stop: &CancellationToken,
+    ) -> anyhow::Result<Outcome> {
         let tally = Arc::new(Mutex::new(Tally::new(self.workload.mix())?));
         let pace = Pace::start(self.limit, self.rate, clients.len())?;
         let mut workers = JoinSet::new();
         for (number, client) in (0_u64..).zip(clients) {
             let random = StdRng::seed_from_u64(self.seed.wrapping_add(number));
-            workers.spawn(work(self.clone(), client.clone(), Arc::clone(&pace), Arc::clone(&tally), random));
+            workers.spawn(work(
+                self.clone(),
+                client.clone(),
+                Arc::clone(&pace),
+                Arc::clone(&tally),
+                random,
+            ));
         }
         let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + TICK, TICK);
         let mut looked = Instant::now();
@@ -86,7 +97,13 @@ impl Plan {
     }
 }
 
-async fn work(plan: Plan, client: Client, pace: Arc<Pace>, tally: Arc<Mutex<Tally>>, mut random: StdRng) {
+async fn work(
+    plan: Plan,
+    client: Client,
+    pace: Arc<Pace>,
+    tally: Arc<Mutex<Tally>>,
+    mut random: StdRng,
+) {
     while let Some(from) = pace.next().await {
         let kind = plan.workload.draw(&mut random);
         let result = perform(kind, &client, &plan.records, &plan.chooser, &mut random).await;

@@ -49,9 +49,14 @@ pub(super) struct Outcome {
 
 impl Tally {
     pub(super) fn new(mix: &[(Kind, u32)]) -> anyhow::Result<Self> {
-        let empty = Histogram::new_with_bounds(1, LATENCY_US_MAX, DIGITS).context("no room for latencies")?;
-        let lane = Lane { latencies: empty.clone(), errors: BTreeMap::new(), retries: 0, entries: 0 };
-        Ok(Self { kinds: mix.iter().map(|(kind, _)| (*kind, lane.clone())).collect(), recent: empty })
+        let empty = Histogram::new_with_bounds(1, LATENCY_US_MAX, DIGITS)
+            .context("no room for latencies")?;
+        let lane =
+            Lane { latencies: empty.clone(), errors: BTreeMap::new(), retries: 0, entries: 0 };
+        Ok(Self {
+            kinds: mix.iter().map(|(kind, _)| (*kind, lane.clone())).collect(),
+            recent: empty,
+        })
     }
 
     pub(super) fn add(&mut self, kind: Kind, took: Duration, result: Result<Done, Failure>) {
@@ -66,7 +71,10 @@ impl Tally {
             }
             Err(failure) => {
                 lane.retries += failure.retries;
-                lane.errors.entry(failure.kind).or_insert(Errors { count: 0, first: failure.text }).count += 1;
+                lane.errors
+                    .entry(failure.kind)
+                    .or_insert(Errors { count: 0, first: failure.text })
+                    .count += 1;
             }
         }
     }
@@ -96,10 +104,17 @@ impl Lane {
     pub(super) fn octaves(&self) -> Vec<(u64, u64)> {
         let mut octaves = BTreeMap::new();
         for value in self.latencies.iter_recorded() {
-            *octaves.entry(value.value_iterated_to().max(1).ilog2()).or_insert(0) += value.count_at_value();
+            *octaves.entry(value.value_iterated_to().max(1).ilog2()).or_insert(0) +=
+                value.count_at_value();
         }
-        let (Some((first, _)), Some((last, _))) = (octaves.first_key_value(), octaves.last_key_value()) else { return Vec::new() };
-        (*first..=*last).map(|octave| (1 << octave, octaves.get(&octave).copied().unwrap_or_default())).collect()
+        let (Some((first, _)), Some((last, _))) =
+            (octaves.first_key_value(), octaves.last_key_value())
+        else {
+            return Vec::new();
+        };
+        (*first..=*last)
+            .map(|octave| (1 << octave, octaves.get(&octave).copied().unwrap_or_default()))
+            .collect()
     }
 
     pub(super) fn failed(&self) -> u64 {
@@ -114,7 +129,8 @@ mod tests {
     #[test]
     fn errors_are_counted_by_kind_and_have_no_latency() {
         let mut tally = Tally::new(&[(Kind::Read, 100)]).expect("room");
-        let failure = |text: &str| Failure { kind: "HTTP 503".into(), text: text.into(), retries: 2 };
+        let failure =
+            |text: &str| Failure { kind: "HTTP 503".into(), text: text.into(), retries: 2 };
         tally.add(Kind::Read, Duration::from_micros(100), Ok(Done { retries: 1, entries: 0 }));
         tally.add(Kind::Read, Duration::from_micros(300), Ok(Done::default()));
         tally.add(Kind::Read, Duration::from_secs(9), Err(failure("first")));

@@ -89,7 +89,11 @@ mod tests {
     fn kinds_are_drawn_as_often_as_the_mix_says() {
         const DRAWS: u32 = 100_000;
         for workload in Workload::value_variants() {
-            assert_eq!(workload.mix().iter().map(|(_, percent)| percent).sum::<u32>(), 100, "{workload:?}");
+            assert_eq!(
+                workload.mix().iter().map(|(_, percent)| percent).sum::<u32>(),
+                100,
+                "{workload:?}"
+            );
             let mut random = StdRng::seed_from_u64(7);
             let mut counts = BTreeMap::new();
             for _ in 0..DRAWS {
@@ -98,7 +102,10 @@ mod tests {
             assert_eq!(counts.len(), workload.mix().len(), "{workload:?} drew {counts:?}");
             for (kind, percent) in workload.mix() {
                 let drawn = f64::from(counts[kind]) / f64::from(DRAWS) * 100.0;
-                assert!((drawn - f64::from(*percent)).abs() < 0.7, "{workload:?} drew {drawn} % of {kind:?}");
+                assert!(
+                    (drawn - f64::from(*percent)).abs() < 0.7,
+                    "{workload:?} drew {drawn} % of {kind:?}"
+                );
             }
         }
     }

@@ -16,23 +16,35 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::report::{Observer, verdict};
-use crate::{commands::restore::download, error::Fatal, exit::Exit, resources::keep_files_private, terminal::output};
+use crate::{
+    commands::restore::download, error::Fatal, exit::Exit, resources::keep_files_private,
+    terminal::output,
+};
 
-pub(super) async fn run(location: &Place, parent: Option<&Path>, mut observer: Observer, started: Instant) -> anyhow::Result<Exit> {
+pub(super) async fn run(
+    location: &Place,
+    parent: Option<&Path>,
+    mut observer: Observer,
+    started: Instant,
+) -> anyhow::Result<Exit> {
     keep_files_private();
     // The signals are caught so that an interrupted drill does not leave a copy of the data behind.
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (mut interrupt, mut terminate) =
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut builder = tempfile::Builder::new();
     builder.prefix("kvstore-drill-");
     let temporary = parent.map_or_else(|| builder.tempdir(), |parent| builder.tempdir_in(parent));
-    let temporary = temporary.map_err(|error| Fatal::new(Exit::DataDir, format!("cannot create a directory: {error}; set --temp-dir")))?;
+    let temporary = temporary.map_err(|error| {
+        Fatal::new(Exit::DataDir, format!("cannot create a directory: {error}; set --temp-dir"))
+    })?;
     let downloaded = tokio::select! {
         downloaded = download(location, Wanted::default(), temporary.path(), &mut observer.progress) => downloaded?,
         _ = interrupt.recv() => return Ok(Exit::Killed),
         _ = terminate.recv() => return Ok(Exit::Killed),
     };
     let restored = downloaded.map_err(Fatal::from)?;
-    let position = restored.sink.finish(&restored.point, Tokens::Drop).map_err(Fatal::from)?.position;
+    let position =
+        restored.sink.finish(&restored.point, Tokens::Drop).map_err(Fatal::from)?.position;
     for what in restored.faults {
         observer.finding(Finding { place: "the archive".into(), key: None, what });
     }
@@ -48,7 +60,11 @@ pub(super) async fn run(location: &Place, parent: Option<&Path>, mut observer: O
     }
     let Checked { items, bytes, .. } = checked.map_err(Fatal::from)?;
     let (revision, last_write) = (position.revision, time_text(position.stamp));
-    let age = SystemClock::default().wall().whole_seconds().saturating_sub(position.stamp.whole_seconds()).max(0);
+    let age = SystemClock::default()
+        .wall()
+        .whole_seconds()
+        .saturating_sub(position.stamp.whole_seconds())
+        .max(0);
     let (findings, seconds) = (observer.findings, started.elapsed().as_secs_f64());
     if observer.is_json {
         output::print_line(&json!({
@@ -56,8 +72,15 @@ pub(super) async fn run(location: &Place, parent: Option<&Path>, mut observer: O
             "history": restored.history.to_string(), "revision": revision.0, "last_write": last_write, "last_write_age_seconds": age,
         }))?;
     } else {
-        writeln!(io::stdout(), "restored and opened revision {revision}; the last write was at {last_write}, {age} seconds ago")?;
-        verdict(location, findings, &format!("{items} records, {}, in {seconds:.1} s", HumanBytes(bytes)))?;
+        writeln!(
+            io::stdout(),
+            "restored and opened revision {revision}; the last write was at {last_write}, {age} seconds ago"
+        )?;
+        verdict(
+            location,
+            findings,
+            &format!("{items} records, {}, in {seconds:.1} s", HumanBytes(bytes)),
+        )?;
     }
     Ok(if findings == 0 { Exit::Ok } else { Exit::Damaged })
 }

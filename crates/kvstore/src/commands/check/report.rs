@@ -34,7 +34,10 @@ impl CheckObserver for Observer {
         let (place, what) = (escape(place.as_bytes()), escape(what.as_bytes()));
         let key = key.map(|key| escape(&key));
         if self.is_json {
-            self.line(&serde_json::json!({"finding": {"place": place, "key": key, "what": what}}).to_string());
+            self.line(
+                &serde_json::json!({"finding": {"place": place, "key": key, "what": what}})
+                    .to_string(),
+            );
             return;
         }
         let key = key.map_or(String::new(), |key| format!(" \"{key}\""));
@@ -43,7 +46,11 @@ impl CheckObserver for Observer {
 
     fn note(&mut self, note: String) {
         let note = escape(note.as_bytes());
-        let line = if self.is_json { serde_json::json!({"note": note}).to_string() } else { format!("note: {note}") };
+        let line = if self.is_json {
+            serde_json::json!({"note": note}).to_string()
+        } else {
+            format!("note: {note}")
+        };
         self.line(&line);
     }
 

@@ -12,18 +12,30 @@ pub(super) fn look(settings: &Settings) -> Diagnosis {
     match &settings.token {
         Some(token) if token.len() < TOKEN_CHARS_MIN => {
             let detail = format!("the token has {} characters and can be guessed", token.len());
-            Diagnosis::warning(CHECK, detail, "set KVSTORE_TOKEN to a random one, as `openssl rand -hex 32` gives")
+            Diagnosis::warning(
+                CHECK,
+                detail,
+                "set KVSTORE_TOKEN to a random one, as `openssl rand -hex 32` gives",
+            )
         }
-        Some(_) if is_local => Diagnosis::ok(CHECK, "only this machine can reach it, and it needs the token"),
-        Some(_) if settings.scheme() == "https" => {
-            Diagnosis::ok(CHECK, format!("other machines can reach {}, with the token and over TLS", settings.listen))
+        Some(_) if is_local => {
+            Diagnosis::ok(CHECK, "only this machine can reach it, and it needs the token")
         }
+        Some(_) if settings.scheme() == "https" => Diagnosis::ok(
+            CHECK,
+            format!("other machines can reach {}, with the token and over TLS", settings.listen),
+        ),
         Some(_) => Diagnosis::warning(
             CHECK,
-            format!("other machines can reach {}, with the token; what they send and get can be read on the way", settings.listen),
+            format!(
+                "other machines can reach {}, with the token; what they send and get can be read on the way",
+                settings.listen
+            ),
             "where the network is not yours, give the server a certificate with --tls-cert, or put a proxy with TLS in front",
         ),
-        None if is_local => Diagnosis::ok(CHECK, "only this machine can reach it, and every program on it may"),
+        None if is_local => {
+            Diagnosis::ok(CHECK, "only this machine can reach it, and every program on it may")
+        }
         None => Diagnosis::warning(
             CHECK,
             format!("whoever can reach {} can read and write everything", settings.listen),

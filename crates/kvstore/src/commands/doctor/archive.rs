@@ -24,11 +24,19 @@ pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
     };
     Some(match tried {
         Ok(true) => {
-            let detail = format!("an object was written, listed, read and deleted in {place}, in {:.0?}", begun.elapsed());
-            refusal_of_store(settings).await.map_or_else(|| Diagnosis::ok(CHECK, detail), |refusal| problem(&refusal, Fault::Wrong))
+            let detail = format!(
+                "an object was written, listed, read and deleted in {place}, in {:.0?}",
+                begun.elapsed()
+            );
+            refusal_of_store(settings).await.map_or_else(
+                || Diagnosis::ok(CHECK, detail),
+                |refusal| problem(&refusal, Fault::Wrong),
+            )
         }
         Ok(false) => {
-            let detail = format!("{place} does not list an object that was just written, or gives other bytes");
+            let detail = format!(
+                "{place} does not list an object that was just written, or gives other bytes"
+            );
             Diagnosis::problem(CHECK, detail, "choose storage that does, without a cache before it")
         }
         Err(error) => problem(&message(&error), fault(&error)),
@@ -37,7 +45,9 @@ pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
 
 /// The error of a first start with this place. Not checked for a cluster, whose id is not in the identity file.
 async fn refusal_of_store(settings: &Settings) -> Option<String> {
-    let archive = crate::serve::archive::of_settings(settings).ok()?.filter(|_| matches!(settings.cluster(), Ok(None)))?;
+    let archive = crate::serve::archive::of_settings(settings)
+        .ok()?
+        .filter(|_| matches!(settings.cluster(), Ok(None)))?;
     let names = kvstore_embedded::archive_names(&settings.data_dir);
     kvstore_archive::admits(&archive, &names).await.err().map(|error| error.to_string())
 }
@@ -47,7 +57,12 @@ async fn try_object(store: &dyn ObjectStore) -> object_store::Result<bool> {
     let name = Path::from(format!("kvstore-doctor-{:016x}", rand::random::<u64>()));
     store.put(&name, CONTENT.into()).await?;
     let shown = async {
-        let is_listed = store.list_with_delimiter(None).await?.objects.iter().any(|object| object.location == name);
+        let is_listed = store
+            .list_with_delimiter(None)
+            .await?
+            .objects
+            .iter()
+            .any(|object| object.location == name);
         let is_intact = store.get(&name).await?.bytes().await? == CONTENT;
         try_multipart_upload(store, &name).await?;
         Ok(is_intact && is_listed)
@@ -71,7 +86,9 @@ async fn try_multipart_upload(store: &dyn ObjectStore, name: &Path) -> object_st
 fn problem(message: &str, fault: Fault) -> Diagnosis {
     let (detail, advice) = message.split_once("; ").unwrap_or(match fault {
         Fault::Wrong => (message, "correct --archive, or what the message names"),
-        Fault::Unreachable => (message, "look at the network and the storage, and at AWS_ENDPOINT_URL"),
+        Fault::Unreachable => {
+            (message, "look at the network and the storage, and at AWS_ENDPOINT_URL")
+        }
     });
     Diagnosis::problem(CHECK, detail, advice)
 }

@@ -22,12 +22,17 @@ pub(super) fn look(budget_mb: u64) -> Vec<Diagnosis> {
 
 fn budget(budget: u64, machine: Option<u64>, group: Option<u64>) -> Diagnosis {
     let (limit, whose) = match (machine, group) {
-        (Some(machine), Some(group)) if group < machine => (group, "this process may take (cgroup)"),
+        (Some(machine), Some(group)) if group < machine => {
+            (group, "this process may take (cgroup)")
+        }
         (Some(machine), _) => (machine, "this machine has"),
         (None, Some(group)) => (group, "this process may take (cgroup)"),
-        (None, None) => return Diagnosis::ok(MEMORY, "how much this machine has can't be told here"),
+        (None, None) => {
+            return Diagnosis::ok(MEMORY, "how much this machine has can't be told here");
+        }
     };
-    let detail = format!("the budget is {} of the {} that {whose}", BinaryBytes(budget), BinaryBytes(limit));
+    let detail =
+        format!("the budget is {} of the {} that {whose}", BinaryBytes(budget), BinaryBytes(limit));
     let fits = limit / 4 * 3;
     let advice = format!("give --memory-mb at most {} here", (fits >> 20).max(1));
     if budget > limit {
@@ -42,8 +47,15 @@ fn budget(budget: u64, machine: Option<u64>, group: Option<u64>) -> Diagnosis {
 fn swap(total: Option<u64>, free: Option<u64>) -> Option<Diagnosis> {
     let used = total?.saturating_sub(free?);
     Some(if used > SWAPPED_MAX {
-        let detail = format!("{} are swapped out: this machine has less memory than its programs take", BinaryBytes(used));
-        Diagnosis::warning(SWAP, detail, "give --memory-mb less, or the machine more: a cache that was swapped out is slower than none")
+        let detail = format!(
+            "{} are swapped out: this machine has less memory than its programs take",
+            BinaryBytes(used)
+        );
+        Diagnosis::warning(
+            SWAP,
+            detail,
+            "give --memory-mb less, or the machine more: a cache that was swapped out is slower than none",
+        )
     } else {
         Diagnosis::ok(SWAP, "hardly anything is swapped out")
     })
@@ -59,15 +71,22 @@ fn kib(meminfo: &str, name: &str) -> Option<u64> {
 fn group_limit(root: &Path, groups: &str) -> Option<u64> {
     let limits = groups.lines().flat_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        let (controllers, path) =
+            (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         let (base, file) = match controllers {
             "" => (root.to_owned(), "memory.max"),
-            controllers if controllers.split(',').any(|name| name == "memory") => (root.join("memory"), "memory.limit_in_bytes"),
+            controllers if controllers.split(',').any(|name| name == "memory") => {
+                (root.join("memory"), "memory.limit_in_bytes")
+            }
             _ => return Vec::new(),
         };
         // A group is held to the limits of those above it too. In a container, the path may be one of outside.
         let inner = base.join(path.trim_start_matches('/'));
-        inner.ancestors().take_while(|dir| dir.starts_with(&base)).filter_map(|dir| limit(&dir.join(file))).collect()
+        inner
+            .ancestors()
+            .take_while(|dir| dir.starts_with(&base))
+            .filter_map(|dir| limit(&dir.join(file)))
+            .collect()
     });
     limits.min()
 }
@@ -84,7 +103,9 @@ mod tests {
 
     #[test]
     fn the_lower_of_machine_and_group_counts() {
-        let level = |mib: u64, machine: u64, group: Option<u64>| budget(mib << 20, Some(machine << 20), group.map(|mib| mib << 20)).level;
+        let level = |mib: u64, machine: u64, group: Option<u64>| {
+            budget(mib << 20, Some(machine << 20), group.map(|mib| mib << 20)).level
+        };
         assert_eq!(level(512, 4_096, None), Level::Ok);
         assert_eq!(level(512, 4_096, Some(600)), Level::Warning);
         assert_eq!(level(512, 4_096, Some(500)), Level::Problem);

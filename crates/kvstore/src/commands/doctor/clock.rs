@@ -21,13 +21,26 @@ pub(super) fn look(last_write: Option<Timestamp>) -> Diagnosis {
 
 fn judge(now_micros: i64, synchronised: Option<bool>, written_micros: Option<i64>) -> Diagnosis {
     if !(EARLIEST_MICROS..LATEST_MICROS).contains(&now_micros) {
-        let detail = format!("it says that {} seconds have passed since 1970, which can't be", now_micros / 1_000_000);
-        return Diagnosis::problem(CHECK, detail, "set it: stamps never go back, so a wrong one stays in the data");
+        let detail = format!(
+            "it says that {} seconds have passed since 1970, which can't be",
+            now_micros / 1_000_000
+        );
+        return Diagnosis::problem(
+            CHECK,
+            detail,
+            "set it: stamps never go back, so a wrong one stays in the data",
+        );
     }
     let behind = written_micros.map_or(0, |written| (written - now_micros) / 1_000_000);
     if behind > CLOCK_DOUBT_SECONDS.cast_signed() {
-        let detail = format!("it is {behind} seconds behind the last write to the store: it is wrong, or was wrong then");
-        return Diagnosis::warning(CHECK, detail, "set it right; until it has caught up, times to live last up to twice as long");
+        let detail = format!(
+            "it is {behind} seconds behind the last write to the store: it is wrong, or was wrong then"
+        );
+        return Diagnosis::warning(
+            CHECK,
+            detail,
+            "set it right; until it has caught up, times to live last up to twice as long",
+        );
     }
     match synchronised {
         Some(true) => Diagnosis::ok(CHECK, "it is plausible, and is kept right over the network"),
@@ -36,13 +49,19 @@ fn judge(now_micros: i64, synchronised: Option<bool>, written_micros: Option<i64
             "it is plausible, and nothing keeps it right",
             "switch on time synchronisation (`timedatectl set-ntp true`, or chrony): expiry follows this clock",
         ),
-        None => Diagnosis::ok(CHECK, "it is plausible; whether something keeps it right can't be told here"),
+        None => Diagnosis::ok(
+            CHECK,
+            "it is plausible; whether something keeps it right can't be told here",
+        ),
     }
 }
 
 /// What the system's time service says; `None` where there is none to ask.
 fn synchronised() -> Option<bool> {
-    let output = Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output().ok()?;
+    let output = Command::new("timedatectl")
+        .args(["show", "--property=NTPSynchronized", "--value"])
+        .output()
+        .ok()?;
     match output.stdout.trim_ascii() {
         b"yes" => Some(true),
         b"no" => Some(false),
@@ -63,7 +82,11 @@ mod tests {
         assert_eq!(judge(EARLIEST_MICROS, None, Some(EARLIEST_MICROS + 1)).level, Level::Ok);
         assert_eq!(judge(EARLIEST_MICROS, Some(false), None).level, Level::Warning);
         let ahead = EARLIEST_MICROS + 2 * CLOCK_DOUBT_SECONDS.cast_signed() * 1_000_000;
-        assert_eq!(judge(EARLIEST_MICROS, Some(true), Some(ahead)).level, Level::Warning, "behind the last write");
+        assert_eq!(
+            judge(EARLIEST_MICROS, Some(true), Some(ahead)).level,
+            Level::Warning,
+            "behind the last write"
+        );
         assert_ne!(look(None).level, Level::Problem, "the clock of this machine");
     }
 }

@@ -49,17 +49,32 @@ fn judge(place: &str, facts: &DatabaseFacts, settings: &Settings) -> Vec<Diagnos
 }
 
 fn server(place: &str, facts: &DatabaseFacts) -> Diagnosis {
-    let detail = format!("PostgreSQL {} at {place} takes the role {} and answers in {:.1?}", facts.server_version, facts.role, facts.took);
+    let detail = format!(
+        "PostgreSQL {} at {place} takes the role {} and answers in {:.1?}",
+        facts.server_version, facts.role, facts.took
+    );
     if !["UTF8", "SQL_ASCII"].contains(&&*facts.server_encoding) {
-        let detail = format!("{detail}; its encoding is {}, which has no form for many keys", facts.server_encoding);
+        let detail = format!(
+            "{detail}; its encoding is {}, which has no form for many keys",
+            facts.server_encoding
+        );
         Diagnosis::problem(DATABASE, detail, "make a database with ENCODING 'UTF8'")
     } else if facts.is_read_only {
-        let detail = format!("{detail}; it is read-only (default_transaction_read_only), so writes get 503");
-        Diagnosis::warning(DATABASE, detail, "make room on its disk, where that is the reason, or switch the setting off")
+        let detail =
+            format!("{detail}; it is read-only (default_transaction_read_only), so writes get 503");
+        Diagnosis::warning(
+            DATABASE,
+            detail,
+            "make room on its disk, where that is the reason, or switch the setting off",
+        )
     } else if facts.server_number < SERVER_MIN {
         Diagnosis::warning(DATABASE, detail, "upgrade it: PostgreSQL before 14 gets no more fixes")
     } else if facts.took > TOOK_MAX {
-        Diagnosis::warning(DATABASE, detail, "each request waits for it at least once: bring the nodes nearer to it")
+        Diagnosis::warning(
+            DATABASE,
+            detail,
+            "each request waits for it at least once: bring the nodes nearer to it",
+        )
     } else {
         Diagnosis::ok(DATABASE, detail)
     }
@@ -68,28 +83,49 @@ fn server(place: &str, facts: &DatabaseFacts) -> Diagnosis {
 fn tables(facts: &DatabaseFacts, migrate: Migrate) -> Diagnosis {
     let known = facts.schema_known;
     match &facts.schema {
-        Err(error) => Diagnosis::problem(TABLES, format!("their version can't be told: {error}"), "give the role the rights on them"),
+        Err(error) => Diagnosis::problem(
+            TABLES,
+            format!("their version can't be told: {error}"),
+            "give the role the rights on them",
+        ),
         Ok(found) if *found == known && facts.revisions_behind > 0 => {
-            let detail = format!("the sequence kv_revision is {} behind the entries: they were copied without it", facts.revisions_behind);
+            let detail = format!(
+                "the sequence kv_revision is {} behind the entries: they were copied without it",
+                facts.revisions_behind
+            );
             let advice = "nothing to do for this version, whose first write moves it on; earlier ones refuse writes until then";
             Diagnosis::warning(TABLES, detail, advice)
         }
-        Ok(found) if *found == known => Diagnosis::ok(TABLES, format!("they have schema {found}, as this version needs")),
-        Ok(found) if *found > known => {
-            Diagnosis::problem(TABLES, format!("they have schema {found}, and this version knows up to {known}"), "use a newer kvstore")
+        Ok(found) if *found == known => {
+            Diagnosis::ok(TABLES, format!("they have schema {found}, as this version needs"))
         }
+        Ok(found) if *found > known => Diagnosis::problem(
+            TABLES,
+            format!("they have schema {found}, and this version knows up to {known}"),
+            "use a newer kvstore",
+        ),
         Ok(found) => {
             let detail = match found {
                 0 => "there are none yet".to_owned(),
                 found => format!("they have schema {found}, and this version needs {known}"),
             };
             match (migrate, facts.may_create) {
-                (Migrate::Check, _) => Diagnosis::problem(TABLES, detail, "run `kvstore migrate`: with --migrate check a start does not"),
+                (Migrate::Check, _) => Diagnosis::problem(
+                    TABLES,
+                    detail,
+                    "run `kvstore migrate`: with --migrate check a start does not",
+                ),
                 (Migrate::Run, false) => {
                     let advice = "let a role that may create tables run `kvstore migrate`, or grant CREATE on the schema";
-                    Diagnosis::problem(TABLES, format!("{detail}, and the role may create none"), advice)
+                    Diagnosis::problem(
+                        TABLES,
+                        format!("{detail}, and the role may create none"),
+                        advice,
+                    )
                 }
-                (Migrate::Run, true) => Diagnosis::ok(TABLES, format!("{detail}; the next start makes them")),
+                (Migrate::Run, true) => {
+                    Diagnosis::ok(TABLES, format!("{detail}; the next start makes them"))
+                }
             }
         }
     }
@@ -100,24 +136,44 @@ fn rights(facts: &DatabaseFacts) -> Diagnosis {
         return Diagnosis::ok(RIGHTS, format!("the role {} has those that it needs", facts.role));
     }
     let missing = facts.missing.join(", ");
-    Diagnosis::problem(RIGHTS, format!("the role {} lacks {missing}", facts.role), "GRANT them to it, or make it the owner of the tables")
+    Diagnosis::problem(
+        RIGHTS,
+        format!("the role {} lacks {missing}", facts.role),
+        "GRANT them to it, or make it the owner of the tables",
+    )
 }
 
 fn commits(facts: &DatabaseFacts) -> Diagnosis {
     if facts.fsync == "off" {
-        let advice = "set fsync = on: a crash of its machine can lose what was acknowledged, or everything";
-        return Diagnosis::warning(COMMITS, "the server does not wait for its disk (fsync is off)", advice);
+        let advice =
+            "set fsync = on: a crash of its machine can lose what was acknowledged, or everything";
+        return Diagnosis::warning(
+            COMMITS,
+            "the server does not wait for its disk (fsync is off)",
+            advice,
+        );
     }
     if facts.full_page_writes == "off" {
         let advice = "set full_page_writes = on, unless its file system never tears a page";
-        return Diagnosis::warning(COMMITS, "a crash can leave pages that are torn (full_page_writes is off)", advice);
+        return Diagnosis::warning(
+            COMMITS,
+            "a crash can leave pages that are torn (full_page_writes is off)",
+            advice,
+        );
     }
     match facts.synchronous_commit.as_str() {
         "off" => {
-            let advice = "set synchronous_commit = on, so that other programs that write here are safe too";
-            Diagnosis::warning(COMMITS, "synchronous_commit is off; kvstore turns it on for its own writes", advice)
+            let advice =
+                "set synchronous_commit = on, so that other programs that write here are safe too";
+            Diagnosis::warning(
+                COMMITS,
+                "synchronous_commit is off; kvstore turns it on for its own writes",
+                advice,
+            )
         }
-        mode => Diagnosis::ok(COMMITS, format!("they wait for the disk (synchronous_commit is {mode})")),
+        mode => {
+            Diagnosis::ok(COMMITS, format!("they wait for the disk (synchronous_commit is {mode})"))
+        }
     }
 }
 
@@ -126,8 +182,9 @@ fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
     let of_server = facts.connections_max - facts.connections_reserved;
     if let Some(limit) = facts.role_connections_max.filter(|limit| *limit < of_server) {
         let (role, used) = (&facts.role, facts.role_connections_used);
-        let detail =
-            format!("this node takes up to {wanted} of the {limit} connections that the role {role} may have, of which {used} are used");
+        let detail = format!(
+            "this node takes up to {wanted} of the {limit} connections that the role {role} may have, of which {used} are used"
+        );
         let raise = format!("raise the limit of the role (ALTER ROLE {role} CONNECTION LIMIT ...)");
         return judge_pool(wanted, limit, limit - used, detail, &raise);
     }
@@ -135,15 +192,22 @@ fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
         "this node takes up to {wanted} of {} connections, of which {} are used and {} kept for superusers",
         facts.connections_max, facts.connections_used, facts.connections_reserved
     );
-    judge_pool(wanted, of_server, of_server - facts.connections_used, detail, "raise max_connections")
+    judge_pool(
+        wanted,
+        of_server,
+        of_server - facts.connections_used,
+        detail,
+        "raise max_connections",
+    )
 }
 
 fn judge_pool(wanted: i64, limit: i64, free: i64, detail: String, raise: &str) -> Diagnosis {
     if wanted > limit {
         Diagnosis::problem(POOL, detail, format!("lower --database-connections, or {raise}"))
     } else if wanted > free {
-        let advice =
-            format!("lower --database-connections, or {raise}, unless it is this node that uses them now; each node takes as many");
+        let advice = format!(
+            "lower --database-connections, or {raise}, unless it is this node that uses them now; each node takes as many"
+        );
         Diagnosis::warning(POOL, detail, advice)
     } else {
         Diagnosis::ok(POOL, detail)
@@ -152,7 +216,8 @@ fn judge_pool(wanted: i64, limit: i64, free: i64, detail: String, raise: &str) -
 
 fn clock(apart: Duration) -> Diagnosis {
     if apart > APART_MAX {
-        let detail = format!("it is {:.1} s apart from the clock of this machine", apart.as_secs_f64());
+        let detail =
+            format!("it is {:.1} s apart from the clock of this machine", apart.as_secs_f64());
         let advice = "switch on time synchronisation on both: stamps and expiry follow the database's clock, logs this machine's";
         return Diagnosis::warning(CLOCK, detail, advice);
     }
@@ -194,7 +259,10 @@ mod tests {
     }
 
     fn levels(facts: &DatabaseFacts) -> Vec<Level> {
-        judge("h:5432/d", facts, &Settings::default()).iter().map(|diagnosis| diagnosis.level).collect()
+        judge("h:5432/d", facts, &Settings::default())
+            .iter()
+            .map(|diagnosis| diagnosis.level)
+            .collect()
     }
 
     #[test]
@@ -221,7 +289,8 @@ mod tests {
         for (number, (fault, check, level)) in faults.into_iter().enumerate() {
             let mut facts = well();
             fault(&mut facts);
-            let expected: Vec<_> = (0..6).map(|at| if at == check { level } else { Level::Ok }).collect();
+            let expected: Vec<_> =
+                (0..6).map(|at| if at == check { level } else { Level::Ok }).collect();
             assert_eq!(levels(&facts), expected, "fault {number}");
         }
         let empty = DatabaseFacts { schema: Ok(0), may_create: true, ..well() };

@@ -24,11 +24,19 @@ impl Diagnosis {
         Self { check, level: Level::Ok, detail: detail.into(), advice: None }
     }
 
-    pub(super) fn warning(check: &'static str, detail: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(super) fn warning(
+        check: &'static str,
+        detail: impl Into<String>,
+        advice: impl Into<String>,
+    ) -> Self {
         Self { check, level: Level::Warning, detail: detail.into(), advice: Some(advice.into()) }
     }
 
-    pub(super) fn problem(check: &'static str, detail: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(super) fn problem(
+        check: &'static str,
+        detail: impl Into<String>,
+        advice: impl Into<String>,
+    ) -> Self {
         Self { check, level: Level::Problem, detail: detail.into(), advice: Some(advice.into()) }
     }
 }

@@ -36,12 +36,19 @@ pub(super) fn look(settings: &Settings) -> Vec<Diagnosis> {
 fn space(dir: &Path, floor: u64) -> Diagnosis {
     let disk = match statvfs(dir) {
         Ok(disk) => disk,
-        Err(error) => return Diagnosis::warning(SPACE, format!("the free space can't be read: {error}"), "look at it with df"),
+        Err(error) => {
+            return Diagnosis::warning(
+                SPACE,
+                format!("the free space can't be read: {error}"),
+                "look at it with df",
+            );
+        }
     };
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     let (shown, floor_shown) = (BinaryBytes(free), BinaryBytes(floor));
     if free < floor {
-        let detail = format!("{shown} are free, less than the floor of {floor_shown}: puts are refused");
+        let detail =
+            format!("{shown} are free, less than the floor of {floor_shown}: puts are refused");
         Diagnosis::problem(SPACE, detail, "make room on the disk, or move the data to a larger one")
     } else if free < floor.saturating_mul(4) {
         let detail = format!("{shown} are free; below {floor_shown} puts are refused");
@@ -69,27 +76,44 @@ fn file_system(dir: &Path) -> Diagnosis {
     let kind = match statfs(dir) {
         Ok(found) => found.f_type as u64 & 0xffff_ffff,
         Err(error) => {
-            return Diagnosis::warning(FILE_SYSTEM, format!("it can't be looked at: {error}"), "look at it with df --output=fstype");
+            return Diagnosis::warning(
+                FILE_SYSTEM,
+                format!("it can't be looked at: {error}"),
+                "look at it with df --output=fstype",
+            );
         }
     };
     let (name, kept) = name(kind);
     match kept {
         Kept::Well if trims_at_once(dir) => {
-            let detail = format!("{name}, mounted with `discard`: while large files are deleted, syncs wait for the disk to trim");
-            Diagnosis::warning(FILE_SYSTEM, detail, "mount it with `nodiscard`, and trim by a timer (systemctl enable fstrim.timer)")
+            let detail = format!(
+                "{name}, mounted with `discard`: while large files are deleted, syncs wait for the disk to trim"
+            );
+            Diagnosis::warning(
+                FILE_SYSTEM,
+                detail,
+                "mount it with `nodiscard`, and trim by a timer (systemctl enable fstrim.timer)",
+            )
         }
         Kept::Well => Diagnosis::ok(FILE_SYSTEM, name),
         Kept::InMemory => {
-            let detail = format!("{name} is memory: nothing in it outlives the machine's next start");
+            let detail =
+                format!("{name} is memory: nothing in it outlives the machine's next start");
             Diagnosis::warning(FILE_SYSTEM, detail, "put the data on a disk, unless it may be lost")
         }
         Kept::WithoutLinks => {
-            let detail = format!("{name} has no hard links, which `kvstore backup` and --backup-dir need");
-            Diagnosis::warning(FILE_SYSTEM, detail, "put the data on ext4 or xfs, or back up with `kvstore export`")
+            let detail =
+                format!("{name} has no hard links, which `kvstore backup` and --backup-dir need");
+            Diagnosis::warning(
+                FILE_SYSTEM,
+                detail,
+                "put the data on ext4 or xfs, or back up with `kvstore export`",
+            )
         }
         Kept::Far => {
-            let detail =
-                format!("{name} is not on a disk of this machine: whether a sync keeps its promise, and a lock holds, is up to others");
+            let detail = format!(
+                "{name} is not on a disk of this machine: whether a sync keeps its promise, and a lock holds, is up to others"
+            );
             Diagnosis::warning(FILE_SYSTEM, detail, "put the data on a disk of this machine")
         }
     }
@@ -114,7 +138,12 @@ fn name(kind: u64) -> (String, Kept) {
         0x6573_5546 => ("fuse", Kept::Far),
         0x00c3_6400 => ("ceph", Kept::Far),
         0x0bd0_0bd0 => ("lustre", Kept::Far),
-        other => return (format!("a file system of type {other:#x}, of which nothing is known here"), Kept::Well),
+        other => {
+            return (
+                format!("a file system of type {other:#x}, of which nothing is known here"),
+                Kept::Well,
+            );
+        }
     };
     (name.to_owned(), kept)
 }
@@ -123,7 +152,10 @@ fn sync(dir: &Path) -> Diagnosis {
     match measure(dir) {
         Ok((median, slowest)) => judge(median, slowest),
         Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => {
-            Diagnosis::ok(SYNC, "it was not measured: this file system has no files without a name (O_TMPFILE)")
+            Diagnosis::ok(
+                SYNC,
+                "it was not measured: this file system has no files without a name (O_TMPFILE)",
+            )
         }
         Err(error) => {
             let detail = format!("it can't be measured in {}: {error}", dir.display());
@@ -133,14 +165,20 @@ fn sync(dir: &Path) -> Diagnosis {
 }
 
 fn judge(median: Duration, slowest: Duration) -> Diagnosis {
-    let detail = format!("a sync takes {} (slowest of {SYNCS}: {})", micros(median), micros(slowest));
+    let detail =
+        format!("a sync takes {} (slowest of {SYNCS}: {})", micros(median), micros(slowest));
     if median > SLOW {
-        let advice = "each durable write takes at least that; a disk with a protected write cache is faster";
+        let advice =
+            "each durable write takes at least that; a disk with a protected write cache is faster";
         return Diagnosis::warning(SYNC, detail, advice);
     }
     if median < TOO_FAST {
         let detail = format!("{detail}, which no disk can do");
-        return Diagnosis::warning(SYNC, detail, "make sure that it is not memory, and that no layer below drops syncs");
+        return Diagnosis::warning(
+            SYNC,
+            detail,
+            "make sure that it is not memory, and that no layer below drops syncs",
+        );
     }
     Diagnosis::ok(SYNC, detail)
 }
@@ -161,7 +199,10 @@ fn measure(dir: &Path) -> io::Result<(Duration, Duration)> {
         times.push(started.elapsed());
     }
     times.sort();
-    Ok((times.get(SYNCS / 2).copied().unwrap_or_default(), times.last().copied().unwrap_or_default()))
+    Ok((
+        times.get(SYNCS / 2).copied().unwrap_or_default(),
+        times.last().copied().unwrap_or_default(),
+    ))
 }
 
 #[cfg(test)]
@@ -172,7 +213,10 @@ mod tests {
     #[test]
     fn a_sync_that_is_too_slow_or_too_fast_to_be_one_is_a_warning() {
         let level = |micros| judge(Duration::from_micros(micros), Duration::from_secs(1)).level;
-        assert_eq!((level(1), level(200), level(50_000)), (Level::Warning, Level::Ok, Level::Warning));
+        assert_eq!(
+            (level(1), level(200), level(50_000)),
+            (Level::Warning, Level::Ok, Level::Warning)
+        );
     }
 
     /// All seemed well there, and a backup ended with "see the server's log".

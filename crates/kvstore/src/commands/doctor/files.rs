@@ -16,13 +16,18 @@ fn judge(limit: Option<u64>, connections: u64) -> Diagnosis {
     let needed = connections.saturating_add(STORE_FILES);
     match limit {
         Some(limit) if limit < needed => {
-            let detail =
-                format!("{limit} files can be open, and {connections} connections with as many tables as {STORE_FILES} need {needed}");
-            let advice =
-                format!("raise the limit (`ulimit -Hn {needed}`, or LimitNOFILE={needed} in the unit), or lower --max-connections");
+            let detail = format!(
+                "{limit} files can be open, and {connections} connections with as many tables as {STORE_FILES} need {needed}"
+            );
+            let advice = format!(
+                "raise the limit (`ulimit -Hn {needed}`, or LimitNOFILE={needed} in the unit), or lower --max-connections"
+            );
             Diagnosis::warning(CHECK, detail, advice)
         }
-        Some(limit) => Diagnosis::ok(CHECK, format!("{limit} files can be open, enough for {connections} connections")),
+        Some(limit) => Diagnosis::ok(
+            CHECK,
+            format!("{limit} files can be open, enough for {connections} connections"),
+        ),
         None => Diagnosis::ok(CHECK, "any number of files can be open"),
     }
 }

@@ -33,24 +33,47 @@ pub(super) async fn look(settings: &Settings) -> (Diagnosis, bool) {
             let detail = format!("this user may not listen on {listen}");
             Diagnosis::problem(CHECK, detail, "choose a port from 1024 up with --listen")
         }
-        _ => Diagnosis::problem(CHECK, format!("{listen} can't be listened on: {error}"), "choose another with --listen"),
+        _ => Diagnosis::problem(
+            CHECK,
+            format!("{listen} can't be listened on: {error}"),
+            "choose another with --listen",
+        ),
     };
     (diagnosis, false)
 }
 
 async fn taken(settings: &Settings) -> (Diagnosis, bool) {
     let listen = settings.listen;
-    let holder = proc::holder_of_port(listen.port()).map_or(String::new(), |process| format!(", {process}"));
+    let holder =
+        proc::holder_of_port(listen.port()).map_or(String::new(), |process| format!(", {process}"));
     let health = tokio::time::timeout(ANSWER_WAIT, health(settings)).await.ok();
     match health {
-        Some(Ok(health)) if health.healthy => (Diagnosis::ok(CHECK, format!("a kvstore that is well answers at {listen}{holder}")), true),
+        Some(Ok(health)) if health.healthy => (
+            Diagnosis::ok(CHECK, format!("a kvstore that is well answers at {listen}{holder}")),
+            true,
+        ),
         Some(Ok(_)) => {
-            let detail = format!("a kvstore answers at {listen}{holder}, and says that it is not well");
-            (Diagnosis::problem(CHECK, detail, "look into its log, and ask it with `kvstore health`"), true)
+            let detail =
+                format!("a kvstore answers at {listen}{holder}, and says that it is not well");
+            (
+                Diagnosis::problem(
+                    CHECK,
+                    detail,
+                    "look into its log, and ask it with `kvstore health`",
+                ),
+                true,
+            )
         }
         Some(Err(_)) | None => {
             let detail = format!("{listen} is taken by another program{holder}");
-            (Diagnosis::problem(CHECK, detail, "stop it, or choose another address with --listen"), false)
+            (
+                Diagnosis::problem(
+                    CHECK,
+                    detail,
+                    "stop it, or choose another address with --listen",
+                ),
+                false,
+            )
         }
     }
 }
@@ -58,6 +81,12 @@ async fn taken(settings: &Settings) -> (Diagnosis, bool) {
 /// Asks the server that the settings describe.
 async fn health(settings: &Settings) -> Result<Health, ClientError> {
     let certificate = tls::certificate_file(settings);
-    let options = ClientOptions { token: settings.token.clone(), certificate, ..ClientOptions::default() };
-    Client::with_options(&format!("{}://{}", settings.scheme(), reachable(settings.listen)), &options)?.health().await
+    let options =
+        ClientOptions { token: settings.token.clone(), certificate, ..ClientOptions::default() };
+    Client::with_options(
+        &format!("{}://{}", settings.scheme(), reachable(settings.listen)),
+        &options,
+    )?
+    .health()
+    .await
 }

@@ -41,7 +41,8 @@ fn lock_holder(locks: &str, inode: u64) -> Option<u32> {
 }
 
 pub(super) fn holder_of_port(port: u16) -> Option<Process> {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].iter().filter_map(|path| fs::read_to_string(path).ok());
+    let tables =
+        ["/proc/net/tcp", "/proc/net/tcp6"].iter().filter_map(|path| fs::read_to_string(path).ok());
     let sockets: Vec<String> = tables.flat_map(|table| listening(&table, port)).collect();
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
@@ -90,7 +91,8 @@ mod tests {
         let port = listener.local_addr().expect("an address").port();
         assert_eq!(holder_of_port(port).expect("found").id, std::process::id());
         let file = tempfile::NamedTempFile::new().expect("a file");
-        rustix::fs::flock(file.as_file(), rustix::fs::FlockOperation::LockExclusive).expect("locked");
+        rustix::fs::flock(file.as_file(), rustix::fs::FlockOperation::LockExclusive)
+            .expect("locked");
         assert_eq!(holder_of_lock(file.path()).expect("found").id, std::process::id());
     }
 }

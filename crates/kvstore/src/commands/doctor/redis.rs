@@ -24,17 +24,36 @@ pub(super) async fn look(settings: &Settings) -> Option<Diagnosis> {
 fn judge(facts: &RedisFacts) -> Diagnosis {
     let memory = match facts.memory_max {
         0 => "any amount of memory".to_owned(),
-        limit => format!("{} of memory, of which {} are used", BinaryBytes(limit), BinaryBytes(facts.memory_used)),
+        limit => format!(
+            "{} of memory, of which {} are used",
+            BinaryBytes(limit),
+            BinaryBytes(facts.memory_used)
+        ),
     };
-    let detail = format!("Redis {} may take {memory} ({}), and answers in {:.1?}", facts.version, facts.policy, facts.took);
+    let detail = format!(
+        "Redis {} may take {memory} ({}), and answers in {:.1?}",
+        facts.version, facts.policy, facts.took
+    );
     let evicts = facts.memory_max > 0 && facts.policy != "noeviction";
     let major = facts.version.split('.').next().and_then(|major| major.parse::<u32>().ok());
     if facts.role != "master" {
-        Diagnosis::warning(CHECK, format!("{detail}; it is a replica, so it is not used"), "name the master in REDIS_URL")
+        Diagnosis::warning(
+            CHECK,
+            format!("{detail}; it is a replica, so it is not used"),
+            "name the master in REDIS_URL",
+        )
     } else if facts.is_cluster {
-        Diagnosis::warning(CHECK, format!("{detail}; it is in cluster mode, so it is not used"), "name a Redis without cluster_enabled")
+        Diagnosis::warning(
+            CHECK,
+            format!("{detail}; it is in cluster mode, so it is not used"),
+            "name a Redis without cluster_enabled",
+        )
     } else if evicts {
-        Diagnosis::warning(CHECK, format!("{detail}; it may evict marks, so it is not used"), "set maxmemory-policy to noeviction")
+        Diagnosis::warning(
+            CHECK,
+            format!("{detail}; it may evict marks, so it is not used"),
+            "set maxmemory-policy to noeviction",
+        )
     } else if major.is_some_and(|major| major < MAJOR_MIN) {
         Diagnosis::warning(CHECK, detail, "upgrade it: Redis before 6 gets no more fixes")
     } else {

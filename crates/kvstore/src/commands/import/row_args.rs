@@ -14,11 +14,23 @@ pub(super) struct RowArgs {
     pub(super) key: Option<String>,
 
     /// Prefix to add to the key of each row
-    #[arg(long, short, value_name = "PREFIX", conflicts_with = "from_redis", help_heading = "Input options")]
+    #[arg(
+        long,
+        short,
+        value_name = "PREFIX",
+        conflicts_with = "from_redis",
+        help_heading = "Input options"
+    )]
     pub(super) prefix: Option<String>,
 
     /// Comma-separated columns to store as numbers instead of strings
-    #[arg(long, value_name = "COLUMNS", value_delimiter = ',', requires = "key", help_heading = "CSV options")]
+    #[arg(
+        long,
+        value_name = "COLUMNS",
+        value_delimiter = ',',
+        requires = "key",
+        help_heading = "CSV options"
+    )]
     pub(super) numbers: Vec<String>,
 
     #[command(flatten)]
@@ -27,6 +39,11 @@ pub(super) struct RowArgs {
 
 impl From<&RowArgs> for RowOptions {
     fn from(args: &RowArgs) -> Self {
-        Self { key: args.key.clone(), prefix: args.prefix.clone(), numbers: args.numbers.clone(), dialect: args.dialect.into() }
+        Self {
+            key: args.key.clone(),
+            prefix: args.prefix.clone(),
+            numbers: args.numbers.clone(),
+            dialect: args.dialect.into(),
+        }
     }
 }

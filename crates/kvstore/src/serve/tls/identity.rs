@@ -82,7 +82,8 @@ impl Identity {
     pub(crate) fn remaining(&self) -> Remaining {
         let Loaded { begins_at, ends_at, .. } = **self.current.load();
         let Some(left) = ends_at.checked_sub(seconds_now()) else { return Remaining::Nothing };
-        let little = (ends_at.saturating_sub(begins_at) / CERTIFICATE_WARNING_LIFE_DIVISOR).min(CERTIFICATE_WARNING_DAYS * DAY_SECONDS);
+        let little = (ends_at.saturating_sub(begins_at) / CERTIFICATE_WARNING_LIFE_DIVISOR)
+            .min(CERTIFICATE_WARNING_DAYS * DAY_SECONDS);
         let days = left / DAY_SECONDS;
         if left < little { Remaining::Little { days } } else { Remaining::Enough { days } }
     }
@@ -97,8 +98,9 @@ impl Loaded {
     fn read(certificate: &Path, key: &Path) -> Result<Self, String> {
         let chain = chain_of_file(certificate)?;
         let life = chain.first().map_or(Err("it holds none".into()), life_of);
-        let (begins_at, ends_at) =
-            life.map_err(|reason| format!("the certificate in {} can't be used: {reason}", certificate.display()))?;
+        let (begins_at, ends_at) = life.map_err(|reason| {
+            format!("the certificate in {} can't be used: {reason}", certificate.display())
+        })?;
         let secret = key_of_file(key)?;
         let signer = kvstore_tls::provider().key_provider.load_private_key(secret.clone_key()).map_err(|_| {
             format!(
@@ -106,14 +108,17 @@ impl Loaded {
                 key.display()
             )
         })?;
-        let fits = |other: &CertificateDer<'static>| CertifiedKey::new(vec![other.clone()], Arc::clone(&signer)).keys_match().is_ok();
+        let fits = |other: &CertificateDer<'static>| {
+            CertifiedKey::new(vec![other.clone()], Arc::clone(&signer)).keys_match().is_ok()
+        };
         if chain.iter().position(fits).is_some_and(|at| at > 0) {
             return Err(format!(
                 "the certificates in {} are in the wrong order; put the server's own first, and its authorities behind it",
                 certificate.display()
             ));
         }
-        let builder = ServerConfig::builder_with_provider(kvstore_tls::provider()).with_safe_default_protocol_versions();
+        let builder = ServerConfig::builder_with_provider(kvstore_tls::provider())
+            .with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
         let mut config = builder.with_no_client_auth().with_single_cert(chain, secret).map_err(|error| match error {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => format!(
@@ -125,28 +130,33 @@ impl Loaded {
         })?;
         config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
         // Sessions are resumed by what the clients keep, so they take no memory here. The keys of tickets end with the certificate.
-        config.ticketer = Ticketer::new().map_err(|error| format!("TLS can't be set up: {error}"))?;
+        config.ticketer =
+            Ticketer::new().map_err(|error| format!("TLS can't be set up: {error}"))?;
         Ok(Self { config: Arc::new(config), begins_at, ends_at })
     }
 }
 
 fn chain_of_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let shown = path.display();
-    let pem = kvstore_tls::read_pem(path).map_err(|error| format!("the certificate {shown} can't be read: {error}"))?;
+    let pem = kvstore_tls::read_pem(path)
+        .map_err(|error| format!("the certificate {shown} can't be read: {error}"))?;
     let chain: Vec<_> = CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<_, _>>()
         .map_err(|error| format!("the certificate in {shown} can't be used: {}", fault(&error)))?;
     if chain.is_empty() {
-        return Err(format!("{shown} holds no certificate; give a PEM file with a line -----BEGIN CERTIFICATE-----"));
+        return Err(format!(
+            "{shown} holds no certificate; give a PEM file with a line -----BEGIN CERTIFICATE-----"
+        ));
     }
     Ok(chain)
 }
 
 fn key_of_file(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let shown = path.display();
-    let pem = kvstore_tls::read_pem(path).map_err(|error| format!("the key {shown} can't be read: {error}"))?;
-    let is_sealed =
-        ["-----BEGIN ENCRYPTED PRIVATE KEY-----", "Proc-Type: 4,ENCRYPTED"].map(|sign| String::from_utf8_lossy(&pem).contains(sign));
+    let pem = kvstore_tls::read_pem(path)
+        .map_err(|error| format!("the key {shown} can't be read: {error}"))?;
+    let is_sealed = ["-----BEGIN ENCRYPTED PRIVATE KEY-----", "Proc-Type: 4,ENCRYPTED"]
+        .map(|sign| String::from_utf8_lossy(&pem).contains(sign));
     PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
         _ if is_sealed.contains(&true) => {
             format!("the key in {shown} has a passphrase; write it without one, as `openssl pkey -in {shown} -out new.pem` does")
@@ -172,6 +182,12 @@ pub(super) fn seconds_now() -> u64 {
 
 /// When a certificate begins and ends, in seconds since 1970.
 fn life_of(certificate: &CertificateDer<'static>) -> Result<(u64, u64), String> {
-    let validity = Certificate::from_der(certificate).map_err(|error| error.to_string())?.tbs_certificate.validity;
-    Ok((validity.not_before.to_unix_duration().as_secs(), validity.not_after.to_unix_duration().as_secs()))
+    let validity = Certificate::from_der(certificate)
+        .map_err(|error| error.to_string())?
+        .tbs_certificate
+        .validity;
+    Ok((
+        validity.not_before.to_unix_duration().as_secs(),
+        validity.not_after.to_unix_duration().as_secs(),
+    ))
 }

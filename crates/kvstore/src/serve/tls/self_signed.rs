@@ -43,28 +43,46 @@ impl SelfSigned {
     ///
     /// # Errors
     /// One sentence: it can't be made, or not be written.
-    pub(crate) fn in_folder(folder: &Path, names: &[String], host: Option<String>) -> Result<Self, String> {
+    pub(crate) fn in_folder(
+        folder: &Path,
+        names: &[String],
+        host: Option<String>,
+    ) -> Result<Self, String> {
         let (certificate, key) = (folder.join(CERTIFICATE), folder.join("key.pem"));
         let is_new = !can_be_used(&certificate, &key, names);
         if is_new {
-            let unwritten = |error: io::Error| format!("the self-signed certificate can't be written to {}: {error}", folder.display());
-            let (certificate_pem, key_pem) =
-                make(&[names, host.as_slice()].concat()).map_err(|error| format!("a self-signed certificate can't be made: {error}"))?;
+            let unwritten = |error: io::Error| {
+                format!(
+                    "the self-signed certificate can't be written to {}: {error}",
+                    folder.display()
+                )
+            };
+            let (certificate_pem, key_pem) = make(&[names, host.as_slice()].concat())
+                .map_err(|error| format!("a self-signed certificate can't be made: {error}"))?;
             DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(unwritten)?;
             // The key first: a certificate that is there has one that is whole.
-            write_private(&key, &key_pem).and_then(|()| write_private(&certificate, &certificate_pem)).map_err(unwritten)?;
+            write_private(&key, &key_pem)
+                .and_then(|()| write_private(&certificate, &certificate_pem))
+                .map_err(unwritten)?;
         }
         Ok(Self { certificate, key, is_new })
     }
 }
 
 fn can_be_used(certificate: &Path, key: &Path, names: &[String]) -> bool {
-    let lasts = Identity::read(certificate, key).is_ok_and(|identity| identity.ends_at() > seconds_now() + LEFT_MIN.as_secs());
-    lasts && CertificateDer::from_pem_file(certificate).is_ok_and(|certificate| names.iter().all(|name| is_for(&certificate, name)))
+    let lasts = Identity::read(certificate, key)
+        .is_ok_and(|identity| identity.ends_at() > seconds_now() + LEFT_MIN.as_secs());
+    lasts
+        && CertificateDer::from_pem_file(certificate)
+            .is_ok_and(|certificate| names.iter().all(|name| is_for(&certificate, name)))
 }
 
 fn is_for(certificate: &CertificateDer<'_>, name: &str) -> bool {
-    let (Ok(certificate), Ok(name)) = (ParsedCertificate::try_from(certificate), ServerName::try_from(name)) else { return false };
+    let (Ok(certificate), Ok(name)) =
+        (ParsedCertificate::try_from(certificate), ServerName::try_from(name))
+    else {
+        return false;
+    };
     verify_server_name(&certificate, &name).is_ok()
 }
 
@@ -86,7 +104,8 @@ fn make(names: &[String]) -> Result<(String, String), rcgen::Error> {
 /// Replaces a file by one that its owner alone can read.
 fn write_private(path: &Path, text: &str) -> io::Result<()> {
     let part = path.with_extension("part");
-    let mut file: File = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
+    let mut file: File =
+        fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(part, path)
@@ -100,8 +119,18 @@ mod tests {
     #[test]
     fn another_host_name_keeps_the_certificate_and_another_address_does_not() {
         let dir = tempfile::TempDir::new().expect("a folder");
-        let is_new =
-            |address: &str, host: &str| SelfSigned::in_folder(dir.path(), &[address.into()], Some(host.into())).expect("files").is_new;
-        assert_eq!([is_new("10.0.0.1", "first"), is_new("10.0.0.1", "second"), is_new("10.0.0.2", "second")], [true, false, true]);
+        let is_new = |address: &str, host: &str| {
+            SelfSigned::in_folder(dir.path(), &[address.into()], Some(host.into()))
+                .expect("files")
+                .is_new
+        };
+        assert_eq!(
+            [
+                is_new("10.0.0.1", "first"),
+                is_new("10.0.0.1", "second"),
+                is_new("10.0.0.2", "second")
+            ],
+            [true, false, true]
+        );
     }
 }

@@ -14,7 +14,13 @@ const TABLE_MAGIC: u64 = 0x88e2_41b7_85f4_cff7;
 /// The message of a start that is refused.
 #[track_caller]
 fn refused_start(site: &Site, data: &str, arguments: &[&str]) -> String {
-    let output = run(kvstore(&[&["serve", "--listen", "127.0.0.1:0", "--data-dir", &site.path(data)], arguments].concat()), b"");
+    let output = run(
+        kvstore(
+            &[&["serve", "--listen", "127.0.0.1:0", "--data-dir", &site.path(data)], arguments]
+                .concat(),
+        ),
+        b"",
+    );
     expect_exit(&output, 2);
     text(&output.stderr)
 }
@@ -26,7 +32,17 @@ fn settings_that_cannot_be_meant_are_refused() {
     Server::start(Path::new(&site.path("data")), &[]).stop();
     fs::create_dir_all(site.path("data/inside")).expect("a directory");
     for (arguments, message) in [
-        (&["--archive", &place, "--storage", "postgres", "--database-url", "postgres://127.0.0.1:1/x"][..], "pgBackRest or WAL-G"),
+        (
+            &[
+                "--archive",
+                &place,
+                "--storage",
+                "postgres",
+                "--database-url",
+                "postgres://127.0.0.1:1/x",
+            ][..],
+            "pgBackRest or WAL-G",
+        ),
         (&["--archive-keep", "1d"], "give --archive"),
         (&["--archive", &place, "--archive-every", "0"], "at least 1 second"),
         (&["--archive", &place, "--archive-keep", "0"], "archive_keep is 0"),
@@ -37,7 +53,10 @@ fn settings_that_cannot_be_meant_are_refused() {
     ] {
         says(&refused_start(&site, "data", arguments), &[message]);
     }
-    says(&refused_start(&site, "new", &["--archive", &site.path("absent")]), &["there is no directory", "absent"]);
+    says(
+        &refused_start(&site, "new", &["--archive", &site.path("absent")]),
+        &["there is no directory", "absent"],
+    );
 }
 
 #[test]
@@ -49,12 +68,34 @@ fn a_place_with_another_store_stops_a_server_on_an_empty_disk() {
     server.stop();
     // The root of a new volume.
     fs::create_dir_all(site.path("empty/lost+found")).expect("a directory");
-    let doctor =
-        |data| run(kvstore(&["doctor", "--listen", "127.0.0.1:0", "--data-dir", &site.path(data), "--archive", &site.place()]), b"");
+    let doctor = |data| {
+        run(
+            kvstore(&[
+                "doctor",
+                "--listen",
+                "127.0.0.1:0",
+                "--data-dir",
+                &site.path(data),
+                "--archive",
+                &site.place(),
+            ]),
+            b"",
+        )
+    };
     for _ in 0..2 {
-        says(&expect_exit(&doctor("empty"), 1), &["PROBLEM  archive", "holds another store", "-> restore it"]);
+        says(
+            &expect_exit(&doctor("empty"), 1),
+            &["PROBLEM  archive", "holds another store", "-> restore it"],
+        );
         let message = refused_start(&site, "empty", &["--archive", &site.place()]);
-        says(&message, &["holds another store, last written at 20", &format!("kvstore restore {}", site.place()), "a place of its own"]);
+        says(
+            &message,
+            &[
+                "holds another store, last written at 20",
+                &format!("kvstore restore {}", site.place()),
+                "a place of its own",
+            ],
+        );
     }
     // The advice works on what the refused start has left.
     site.copy("empty", "container");
@@ -89,7 +130,10 @@ fn a_restore_is_refused_into_data_and_at_a_moment_that_is_not_there() {
         (["--at", "4"], "after the last one"),
         (["--history", "00000000000000ab"], "no such history"),
     ] {
-        says(&site.refused(&arguments, 2), &[message, "Restorable: history ", "(revision 2) to ", "(revision 3)"]);
+        says(
+            &site.refused(&arguments, 2),
+            &[message, "Restorable: history ", "(revision 2) to ", "(revision 3)"],
+        );
     }
     says(&site.refused(&["--at", "9000-01-01T00:00:00Z"], 2), &["is in the future"]);
     for moment in ["yesterday", "2026-12-21", "2026-12-21T12:00:00"] {
@@ -114,7 +158,9 @@ fn a_directory_near_the_archive_is_refused_with_the_one_that_was_meant() {
         (site.path("mount"), "it is empty".into()),
         (site.path("plaec"), "no such directory".into()),
     ] {
-        for arguments in [&["restore", &wrong, "--data-dir", &site.path("new")][..], &["check", &wrong]] {
+        for arguments in
+            [&["restore", &wrong, "--data-dir", &site.path("new")][..], &["check", &wrong]]
+        {
             let output = run(kvstore(arguments), b"");
             expect_exit(&output, 3);
             says(&text(&output.stderr), &["backup or archive", &advice]);
@@ -134,7 +180,10 @@ fn a_unix_time_is_not_taken_for_a_revision() {
     let (revision, time) = put(&server, "k", "2");
     server.stop();
     let seconds = time.parse::<jiff::Timestamp>().expect("a time").as_second();
-    let advice = format!("If that number is a Unix time, give --at {}", time.split_once('.').expect("a fraction").0);
+    let advice = format!(
+        "If that number is a Unix time, give --at {}",
+        time.split_once('.').expect("a fraction").0
+    );
     says(&site.refused(&["--at", &seconds.to_string()], 2), &["was skipped", &advice]);
     says(&site.refused(&["--at", &format!("{seconds}000")], 2), &["after the last one", &advice]);
 
@@ -152,11 +201,20 @@ fn the_data_browser_shows_a_problem_of_the_archive() {
     fs::rename(site.place(), site.path("share")).expect("movable");
     put(&server, "k", "while it is away");
     browser.open(&format!("{}/kv-store/admin/", server.url));
-    browser.wait("the problem", "document.querySelector('#health.bad')?.title.includes('there is no directory') === true");
-    says(&browser.run("return document.getElementById('health').innerText").to_string(), &["archive has a problem"]);
+    browser.wait(
+        "the problem",
+        "document.querySelector('#health.bad')?.title.includes('there is no directory') === true",
+    );
+    says(
+        &browser.run("return document.getElementById('health').innerText").to_string(),
+        &["archive has a problem"],
+    );
     browser.picture("archive-problem");
     fs::rename(site.path("share"), site.place()).expect("movable");
-    browser.wait("its end", "document.querySelector('#health.quiet')?.innerText.startsWith('healthy') === true");
+    browser.wait(
+        "its end",
+        "document.querySelector('#health.quiet')?.innerText.startsWith('healthy') === true",
+    );
 }
 
 #[test]
@@ -178,12 +236,16 @@ fn two_servers_on_copies_of_one_directory_are_both_restored() {
 
     let message = site.refused(&[], 2);
     says(&message, &["either may be the newer one", "--history"]);
-    let restored: Vec<_> = histories(&message).iter().map(|history| site.restored(&["--history", history])).collect();
+    let restored: Vec<_> =
+        histories(&message).iter().map(|history| site.restored(&["--history", history])).collect();
     assert_eq!(restored, [two, one]);
     assert_eq!(site.restored(&["--at", &shared]), before_copy, "both have that moment");
     says(&site.check(0), &["written side by side"]);
     let again = site.serve("one");
-    says(&health(&again)["problem"].to_string(), &["another server writes history", "nothing is deleted"]);
+    says(
+        &health(&again)["problem"].to_string(),
+        &["another server writes history", "nothing is deleted"],
+    );
 }
 
 #[test]
@@ -207,7 +269,10 @@ fn a_disk_that_was_set_back_covers_nothing_and_a_moment_between_the_branches_nee
     says(&site.refused(&["--at", &revision], 2), &["between two branches"]);
     let message = site.refused(&["--at", &time], 2);
     says(&message, &["between two branches", "--history"]);
-    let restored: Vec<_> = histories(&message).iter().map(|history| site.restored(&["--at", &time, "--history", history])).collect();
+    let restored: Vec<_> = histories(&message)
+        .iter()
+        .map(|history| site.restored(&["--at", &time, "--history", history]))
+        .collect();
     assert_eq!(restored, [yesterday, today]);
 }
 
@@ -225,7 +290,13 @@ fn a_lost_machine_that_boots_again_does_not_hide_the_store_that_was_restored() {
         server.stop();
     }
     let message = site.refused(&[], 2);
-    assert_eq!(histories(&message).iter().map(|history| site.restored(&["--history", history])).collect::<Vec<_>>(), states);
+    assert_eq!(
+        histories(&message)
+            .iter()
+            .map(|history| site.restored(&["--history", history]))
+            .collect::<Vec<_>>(),
+        states
+    );
     says(&site.check(0), &["needs --history"]);
 }
 
@@ -234,17 +305,30 @@ fn a_lost_machine_that_boots_again_does_not_hide_the_store_that_was_restored() {
 fn an_empty_mount_point_is_not_taken_for_the_archive() {
     let site = Site::new();
     site.serve("data").stop();
-    fs::rename(site.place(), site.path("share")).and_then(|()| fs::create_dir(site.place())).expect("an empty directory");
-    let server = Server::start(Path::new(&site.path("data")), &["--archive", &site.place(), "--archive-every", "1"]);
+    fs::rename(site.place(), site.path("share"))
+        .and_then(|()| fs::create_dir(site.place()))
+        .expect("an empty directory");
+    let server = Server::start(
+        Path::new(&site.path("data")),
+        &["--archive", &site.place(), "--archive-every", "1"],
+    );
     put(&server, "k", "while it is not mounted");
-    eventually("health says so", || health(&server)["problem"].to_string().contains("is empty, though this store's archive was begun"));
+    eventually("health says so", || {
+        health(&server)["problem"]
+            .to_string()
+            .contains("is empty, though this store's archive was begun")
+    });
     fs::rename(site.path("share"), site.place()).expect("nothing was written to the mount point");
     caught_up(&server);
 
     // The same while the server runs.
-    fs::rename(site.place(), site.path("share")).and_then(|()| fs::create_dir(site.place())).expect("an empty directory");
+    fs::rename(site.place(), site.path("share"))
+        .and_then(|()| fs::create_dir(site.place()))
+        .expect("an empty directory");
     put(&server, "k", "after it was unmounted");
-    eventually("health says so again", || health(&server)["problem"].to_string().contains("is empty, though"));
+    eventually("health says so again", || {
+        health(&server)["problem"].to_string().contains("is empty, though")
+    });
     fs::rename(site.path("share"), site.place()).expect("nothing was written to the mount point");
     caught_up(&server);
     assert_eq!(site.restored(&[]), entries(&server));
@@ -263,10 +347,17 @@ fn a_flipped_byte_in_a_table_in_the_log_or_in_a_list_is_found() {
     put(&server, "k", "in the second object");
     server.stop();
 
-    let is_table = |path: &&std::path::PathBuf| fs::read(path).expect("a file").ends_with(&TABLE_MAGIC.to_le_bytes());
+    let is_table = |path: &&std::path::PathBuf| {
+        fs::read(path).expect("a file").ends_with(&TABLE_MAGIC.to_le_bytes())
+    };
     let table = site.objects("files").iter().find(is_table).cloned();
-    for object in [table, site.objects("snapshots").pop(), site.objects("log").pop()].map(|object| object.expect("an object")) {
-        let (sound, name) = (fs::read(&object).expect("a file"), object.file_name().expect("a name").to_string_lossy());
+    for object in [table, site.objects("snapshots").pop(), site.objects("log").pop()]
+        .map(|object| object.expect("an object"))
+    {
+        let (sound, name) = (
+            fs::read(&object).expect("a file"),
+            object.file_name().expect("a name").to_string_lossy(),
+        );
         let mut flipped = sound.clone();
         flipped[sound.len() / 3] ^= 1;
         fs::write(&object, flipped).expect("writable");
@@ -309,6 +400,8 @@ fn what_a_rule_of_the_bucket_has_deleted_is_reported_and_uploaded_again() {
 
     let server = site.serve("data");
     server.wait_for("objects of the archive are lost");
-    eventually("health says so", || health(&server)["problem"].to_string().contains("no rule of the bucket may delete by age"));
+    eventually("health says so", || {
+        health(&server)["problem"].to_string().contains("no rule of the bucket may delete by age")
+    });
     assert_eq!(site.restored(&[]), last);
 }

@@ -19,12 +19,15 @@ fn put(server: &Server, key: &str) {
 fn archived(running: &[Server]) -> (String, usize) {
     let mut found = None;
     eventually("a leader has archived all", || {
-        found = running.iter().enumerate().filter(|(_, node)| !health(node).is_null()).find_map(|(at, node)| {
-            // The read first: the node has applied all then.
-            let exported = node.client(&["export", "-", "--with-metadata"], b"");
-            let has_all = exported.status.success() && health(node).get("behind_seconds").is_some_and(|behind| behind == 0);
-            has_all.then(|| (expect_exit(&exported, 0), at))
-        });
+        found = running.iter().enumerate().filter(|(_, node)| !health(node).is_null()).find_map(
+            |(at, node)| {
+                // The read first: the node has applied all then.
+                let exported = node.client(&["export", "-", "--with-metadata"], b"");
+                let has_all = exported.status.success()
+                    && health(node).get("behind_seconds").is_some_and(|behind| behind == 0);
+                has_all.then(|| (expect_exit(&exported, 0), at))
+            },
+        );
         found.is_some()
     });
     found.expect("just found")
@@ -34,7 +37,9 @@ fn archived(running: &[Server]) -> (String, usize) {
 fn a_new_leader_goes_on_and_a_restored_node_begins_a_cluster_in_the_same_place() {
     let (site, nodes) = (Site::new(), Nodes::new(4));
     let place = site.place();
-    let start = |node, all: &[usize]| nodes.start_with(node, all, &["--archive", &place, "--archive-every", "1"]);
+    let start = |node, all: &[usize]| {
+        nodes.start_with(node, all, &["--archive", &place, "--archive-every", "1"])
+    };
     let mut running = Vec::from(ALL.map(|node| start(node, &ALL)));
     put(&running[0], "first");
     let (first, leader) = archived(&running);
@@ -42,13 +47,17 @@ fn a_new_leader_goes_on_and_a_restored_node_begins_a_cluster_in_the_same_place()
     drop(running.remove(leader));
     put(&running[0], "at the next leader");
     let (last, _) = archived(&running);
-    eventually("the follower has no archive in its health", || running.iter().filter(|node| health(node).is_null()).count() == 1);
+    eventually("the follower has no archive in its health", || {
+        running.iter().filter(|node| health(node).is_null()).count() == 1
+    });
     drop(running);
 
     let checked = site.check(0);
     assert!(checked.matches("restorable: ").count() == 1 && !checked.contains("gap"), "{checked}");
     assert_eq!(site.restored(&[]), last);
-    let revision = serde_json::from_str::<serde_json::Value>(&first).expect("one entry")["revision"].to_string();
+    let revision =
+        serde_json::from_str::<serde_json::Value>(&first).expect("one entry")["revision"]
+            .to_string();
     assert_eq!(site.restored(&["--at", &revision]), first);
 
     let single = nodes.data(3);
@@ -74,7 +83,20 @@ fn a_cluster_that_begins_with_a_store_that_was_set_back_hides_no_moment() {
     let (_, time) = super::put(&server, "mistake", "v");
     let abandoned = entries(&server);
     server.stop();
-    expect_exit(&run(kvstore(&["restore", &place, "--at", &kept, "--data-dir", data.to_str().expect("UTF-8")]), b""), 0);
+    expect_exit(
+        &run(
+            kvstore(&[
+                "restore",
+                &place,
+                "--at",
+                &kept,
+                "--data-dir",
+                data.to_str().expect("UTF-8"),
+            ]),
+            b"",
+        ),
+        0,
+    );
     nodes.offline("init", 0, 0);
     let alone = [nodes.start_with(0, &ALL, &["--archive", &place, "--archive-every", "1"])];
     archived(&alone);
@@ -110,7 +132,10 @@ fn empty_nodes_form_no_cluster_over_an_archive_and_join_the_one_that_is_restored
 
     drop(running.remove(0));
     fs::remove_dir_all(&data).expect("removable");
-    expect_exit(&run(kvstore(&["restore", &place, "--data-dir", data.to_str().expect("UTF-8")]), b""), 0);
+    expect_exit(
+        &run(kvstore(&["restore", &place, "--data-dir", data.to_str().expect("UTF-8")]), b""),
+        0,
+    );
     nodes.offline("init", 0, 0);
     running.push(start(0));
     running[2].wait_for("the other nodes are a part of the cluster");

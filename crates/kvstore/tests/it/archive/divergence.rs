@@ -27,7 +27,9 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     let server = site.serve("stale");
     let problem = problem_with(&server, "revisions 3 to 4 of history");
     server.wait_for("acknowledged writes that this server does not have");
-    eventually("the metric is set", || server.http_get("/metrics").contains("kvstore_archive_problem{kind=\"missing_writes\"} 1\n"));
+    eventually("the metric is set", || {
+        server.http_get("/metrics").contains("kvstore_archive_problem{kind=\"missing_writes\"} 1\n")
+    });
     let refused = run_suggested(&problem, "archive discard", "", &["--yes"]);
     expect_exit(&refused, 2);
     says(&text(&refused.stderr), &["is the only restorable history"]);
@@ -39,15 +41,25 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     let problem = problem_with(&server, "revisions 3 to 4 of history");
     expect_exit(&run_suggested(&problem, "restore", &site.path("recovered"), &[]), 0);
     assert_eq!(entries(&Server::start(Path::new(&site.path("recovered")), &[])), newer);
-    says(&text(&site.restore("default", &[]).stderr), &["warning: the restored store does not contain revisions 3 to 4"]);
+    says(
+        &text(&site.restore("default", &[]).stderr),
+        &["warning: the restored store does not contain revisions 3 to 4"],
+    );
     let unconfirmed = run_suggested(&problem, "archive discard", "", &[]);
     expect_exit(&unconfirmed, 2);
     says(&text(&unconfirmed.stderr), &["the only one that contains revisions 3 to 4", "--yes"]);
-    says(&expect_exit(&run_suggested(&problem, "archive discard", "", &["--yes"]), 0), &["discarded history"]);
+    says(
+        &expect_exit(&run_suggested(&problem, "archive discard", "", &["--yes"]), 0),
+        &["discarded history"],
+    );
     expect_exit(&server.client(&["archive", "snapshot"], b""), 0);
     eventually("the problem ends", || health(&server)["problem"].is_null());
     assert_eq!(site.check(0).matches("restorable: ").count(), 1);
-    assert_eq!(site.restored(&["--at", "3"]), served, "the shared part of the log object still leads to this state");
+    assert_eq!(
+        site.restored(&["--at", "3"]),
+        served,
+        "the shared part of the log object still leads to this state"
+    );
 }
 
 #[test]
@@ -69,12 +81,16 @@ fn restore_if_new_fails_on_a_stale_volume_but_not_on_an_unavailable_archive() {
         expect_exit(&output, 2);
         says(&text(&output.stderr), &["is stale", "revisions 2 to 2"]);
     }
-    let mut unavailable = kvstore(&["restore", "s3://bucket/path", "--data-dir", &site.path("stale"), "--if-new"]);
+    let mut unavailable =
+        kvstore(&["restore", "s3://bucket/path", "--data-dir", &site.path("stale"), "--if-new"]);
     let endpoint = format!("http://127.0.0.1:{}", kvstore_testkit::free_port().expect("a port"));
     unavailable.env("AWS_ENDPOINT_URL", endpoint).env("AWS_EC2_METADATA_DISABLED", "true");
     unavailable.env("AWS_ACCESS_KEY_ID", "key").env("AWS_SECRET_ACCESS_KEY", "secret");
     let output = run(unavailable, b"");
-    says(&(expect_exit(&output, 0) + &text(&output.stderr)), &["has a store", "could not be compared"]);
+    says(
+        &(expect_exit(&output, 0) + &text(&output.stderr)),
+        &["has a store", "could not be compared"],
+    );
 }
 
 #[test]
@@ -105,13 +121,25 @@ fn a_cluster_that_starts_from_stale_data_reports_the_writes_that_it_lacks() {
     let server = site.serve("data");
     put(&server, "k", "1");
     server.stop();
-    expect_exit(&run(kvstore(&["restore", &site.place(), "--data-dir", nodes.data(0).to_str().expect("UTF-8")]), b""), 0);
+    expect_exit(
+        &run(
+            kvstore(&[
+                "restore",
+                &site.place(),
+                "--data-dir",
+                nodes.data(0).to_str().expect("UTF-8"),
+            ]),
+            b"",
+        ),
+        0,
+    );
     // A single missing record is fewer than the records that a new cluster adds.
     let server = site.serve("data");
     put(&server, "k", "2");
     server.stop();
     nodes.offline("init", 0, 0);
-    let leader = nodes.start_with(0, &[0, 1, 2], &["--archive", &site.place(), "--archive-every", "1"]);
+    let leader =
+        nodes.start_with(0, &[0, 1, 2], &["--archive", &site.place(), "--archive-every", "1"]);
     caught_up(&leader);
     problem_with(&leader, "revisions 2 to 2 of history");
 }

@@ -24,7 +24,9 @@ fn a_lost_store_comes_back_whole_and_as_it_was_before_a_mistake() {
     caught_up(&server);
     let state = health(&server);
     assert!(state["restorable_since"].is_string() && state["problem"].is_null(), "{state}");
-    eventually("the metrics say the same", || server.http_get("/metrics").contains("\nkvstore_archive_behind_seconds 0\n"));
+    eventually("the metrics say the same", || {
+        server.http_get("/metrics").contains("\nkvstore_archive_behind_seconds 0\n")
+    });
     let metrics = server.http_get("/metrics");
     says(
         &metrics,
@@ -42,7 +44,9 @@ fn a_lost_store_comes_back_whole_and_as_it_was_before_a_mistake() {
     assert_eq!(site.restored(&["--at", &time]), before_mistake);
     assert_eq!(site.restored(&["--at", &revision]), before_mistake);
     // The writes of the last seconds may never have come.
-    let warning = |into, time: &str| text(&site.restore(into, &["--at", time]).stderr).contains("the archive ends at");
+    let warning = |into, time: &str| {
+        text(&site.restore(into, &["--at", time]).stderr).contains("the archive ends at")
+    };
     assert!(warning("late", &jiff::Timestamp::now().to_string()) && !warning("early", &time));
 }
 
@@ -50,8 +54,10 @@ fn a_lost_store_comes_back_whole_and_as_it_was_before_a_mistake() {
 fn the_last_writes_before_a_stop_are_archived() {
     let site = Site::new();
     // Nothing but the stop uploads the second write, and nothing is waited for: not even the first snapshot.
-    let server =
-        Server::start(Path::new(&site.path("data")), &["--archive", &site.place(), "--archive-every", "1h", "--drain-ms", DRAIN_MS]);
+    let server = Server::start(
+        Path::new(&site.path("data")),
+        &["--archive", &site.place(), "--archive-every", "1h", "--drain-ms", DRAIN_MS],
+    );
     put(&server, "first", "1");
     put(&server, "second", "2");
     let last = entries(&server);
@@ -62,15 +68,23 @@ fn the_last_writes_before_a_stop_are_archived() {
 #[test]
 fn a_container_restores_where_it_has_no_store_and_only_there() {
     let site = Site::new();
-    says(&expect_exit(&site.restore("data", &["--if-new"]), 0), &["nothing to restore", "holds no archive yet"]);
+    says(
+        &expect_exit(&site.restore("data", &["--if-new"]), 0),
+        &["nothing to restore", "holds no archive yet"],
+    );
     let server = site.serve("data");
     put(&server, "k", "1");
-    says(&expect_exit(&site.restore("data", &["--if-new"]), 0), &["nothing to restore", "has a store"]);
+    says(
+        &expect_exit(&site.restore("data", &["--if-new"]), 0),
+        &["nothing to restore", "has a store"],
+    );
     let last = entries(&server);
     server.stop();
     says(&expect_exit(&site.restore("data", &["--if-new"]), 0), &["has a store"]);
     fs::remove_dir_all(site.path("data")).expect("removable");
-    let done: Value = serde_json::from_str(&expect_exit(&site.restore("data", &["--if-new", "-o", "json"]), 0)).expect("JSON");
+    let done: Value =
+        serde_json::from_str(&expect_exit(&site.restore("data", &["--if-new", "-o", "json"]), 0))
+            .expect("JSON");
     assert_eq!((&done["restored"], &done["revision"]), (&true.into(), &1.into()), "{done}");
     let server = site.serve("data");
     assert_eq!(entries(&server), last);
@@ -95,7 +109,21 @@ fn a_start_that_misses_writes_names_the_archive() {
     caught_up(&server);
     drop(server);
     fs::remove_dir_all(site.path("data/db-000001/wal")).expect("removable");
-    let output = run(kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir", &site.path("data"), "--archive", &site.place()]), b"");
+    let output = run(
+        kvstore(&[
+            "serve",
+            "--listen",
+            "127.0.0.1:0",
+            "--data-dir",
+            &site.path("data"),
+            "--archive",
+            &site.place(),
+        ]),
+        b"",
+    );
     expect_exit(&output, 4);
-    says(&text(&output.stderr), &["acknowledged writes are missing", &format!("kvstore restore {}", site.place())]);
+    says(
+        &text(&output.stderr),
+        &["acknowledged writes are missing", &format!("kvstore restore {}", site.place())],
+    );
 }

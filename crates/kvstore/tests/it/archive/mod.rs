@@ -41,14 +41,21 @@ impl Site {
 
     /// Starts a server with the archive, and waits until that has all.
     pub(crate) fn serve(&self, data: &str) -> Server {
-        let server =
-            Server::start(Path::new(&self.path(data)), &["--archive", &self.place(), "--archive-every", "1", "--drain-ms", DRAIN_MS]);
+        let server = Server::start(
+            Path::new(&self.path(data)),
+            &["--archive", &self.place(), "--archive-every", "1", "--drain-ms", DRAIN_MS],
+        );
         caught_up(&server);
         server
     }
 
     pub(crate) fn restore(&self, data: &str, arguments: &[&str]) -> Output {
-        run(kvstore(&[&["restore", &self.place(), "--data-dir", &self.path(data)], arguments].concat()), b"")
+        run(
+            kvstore(
+                &[&["restore", &self.place(), "--data-dir", &self.path(data)], arguments].concat(),
+            ),
+            b"",
+        )
     }
 
     fn check(&self, code: i32) -> String {
@@ -75,28 +82,42 @@ impl Site {
 
     /// The objects in the folders of this name, in the order of their names.
     fn objects(&self, folder: &str) -> Vec<PathBuf> {
-        let inside = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("an entry").path());
+        let inside = |dir: PathBuf| {
+            fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("an entry").path())
+        };
         let place = PathBuf::from(self.place());
-        let mut objects: Vec<_> = inside(place.clone()).chain([place]).flat_map(|parent| inside(parent.join(folder))).collect();
+        let mut objects: Vec<_> = inside(place.clone())
+            .chain([place])
+            .flat_map(|parent| inside(parent.join(folder)))
+            .collect();
         objects.sort_by_key(|path| path.file_name().map(ToOwned::to_owned));
         objects
     }
 
     fn copy(&self, from: &str, to: &str) {
-        assert!(std::process::Command::new("cp").args(["-a", &self.path(from), &self.path(to)]).status().expect("cp").success());
+        assert!(
+            std::process::Command::new("cp")
+                .args(["-a", &self.path(from), &self.path(to)])
+                .status()
+                .expect("cp")
+                .success()
+        );
     }
 }
 
 /// The member `archive` of health.
 fn health(server: &Server) -> Value {
     let answer = server.http_get("/kv-store/v1/health/");
-    let health: Value = serde_json::from_str(answer.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
+    let health: Value =
+        serde_json::from_str(answer.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
     health.get("archive").cloned().unwrap_or_default()
 }
 
 #[track_caller]
 pub(crate) fn caught_up(server: &Server) {
-    eventually("the archive has all", || health(server).get("behind_seconds").is_some_and(|behind| behind == 0));
+    eventually("the archive has all", || {
+        health(server).get("behind_seconds").is_some_and(|behind| behind == 0)
+    });
 }
 
 /// Waits until the archive's problem in health contains this text, and returns the whole problem.
@@ -104,7 +125,8 @@ pub(crate) fn caught_up(server: &Server) {
 fn problem_with(server: &Server, part: &str) -> String {
     let mut problem = String::new();
     eventually(part, || {
-        problem = health(server).get("problem").and_then(Value::as_str).unwrap_or_default().to_owned();
+        problem =
+            health(server).get("problem").and_then(Value::as_str).unwrap_or_default().to_owned();
         problem.contains(part)
     });
     problem
@@ -112,8 +134,10 @@ fn problem_with(server: &Server, part: &str) -> String {
 
 /// Runs the first `kvstore` command in a message that starts with these words, after replacing its placeholder.
 fn run_suggested(message: &str, start: &str, new_dir: &str, more: &[&str]) -> Output {
-    let command =
-        message.split('`').find_map(|part| part.strip_prefix("kvstore ").filter(|rest| rest.starts_with(start))).expect("a command");
+    let command = message
+        .split('`')
+        .find_map(|part| part.strip_prefix("kvstore ").filter(|rest| rest.starts_with(start)))
+        .expect("a command");
     let command = command.replace("NEW_DIR", new_dir);
     run(kvstore(&[&command.split(' ').collect::<Vec<_>>(), more].concat()), b"")
 }
@@ -124,14 +148,24 @@ fn entries(server: &Server) -> String {
 
 /// Stores a value. Gives the revision and the time of that.
 fn put(server: &Server, key: &str, value: &str) -> (String, String) {
-    let entry: Value = serde_json::from_str(&expect_exit(&server.client(&["put", key, value, "-o", "json"], b""), 0)).expect("an entry");
+    let entry: Value = serde_json::from_str(&expect_exit(
+        &server.client(&["put", key, value, "-o", "json"], b""),
+        0,
+    ))
+    .expect("an entry");
     let member = |name| entry.get(name).expect("a member").to_string().trim_matches('"').to_owned();
     (member("revision"), member("updated_at"))
 }
 
 /// The histories that a message lists as restorable, the newest first.
 fn histories(message: &str) -> Vec<&str> {
-    message.split_once("Restorable: ").expect("a list").1.split("history ").filter_map(|rest| rest.get(..16)).collect()
+    message
+        .split_once("Restorable: ")
+        .expect("a list")
+        .1
+        .split("history ")
+        .filter_map(|rest| rest.get(..16))
+        .collect()
 }
 
 #[track_caller]

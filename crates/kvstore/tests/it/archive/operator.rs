@@ -14,7 +14,12 @@ fn status(site: &Site, arguments: &[&str]) -> Output {
 fn drill(site: &Site, arguments: &[&str]) -> Output {
     let scratch = site.path("scratch");
     fs::create_dir(&scratch).expect("a directory");
-    let output = run(kvstore(&[&["check", &site.place(), "--restore", "--temp-dir", &scratch], arguments].concat()), b"");
+    let output = run(
+        kvstore(
+            &[&["check", &site.place(), "--restore", "--temp-dir", &scratch], arguments].concat(),
+        ),
+        b"",
+    );
     fs::remove_dir(&scratch).expect("the drill leaves nothing behind");
     output
 }
@@ -40,7 +45,8 @@ fn a_requested_snapshot_repairs_an_archive_with_a_corrupt_log_object() {
 #[test]
 fn a_snapshot_request_fails_without_an_archive_and_while_uploads_fail() {
     let site = Site::new();
-    let output = Server::start(Path::new(&site.path("plain")), &[]).client(&["archive", "snapshot"], b"");
+    let output =
+        Server::start(Path::new(&site.path("plain")), &[]).client(&["archive", "snapshot"], b"");
     expect_exit(&output, 2);
     says(&text(&output.stderr), &["does not write an archive"]);
 
@@ -59,15 +65,29 @@ fn status_and_the_drill_report_what_can_be_restored() {
     let (_, time) = put(&server, "k", "1");
     server.stop();
 
-    says(&expect_exit(&status(&site, &[]), 0), &["(restored by default)", "1 snapshot,", &format!("to {time} (revision 1)")]);
-    let listed: Value = serde_json::from_str(&expect_exit(&status(&site, &["-o", "json"]), 0)).expect("JSON");
+    says(
+        &expect_exit(&status(&site, &[]), 0),
+        &["(restored by default)", "1 snapshot,", &format!("to {time} (revision 1)")],
+    );
+    let listed: Value =
+        serde_json::from_str(&expect_exit(&status(&site, &["-o", "json"]), 0)).expect("JSON");
     assert_eq!(listed["histories"][0]["restorable"][0]["to_revision"], 1, "{listed}");
-    says(&expect_exit(&drill(&site, &[]), 0), &[&format!("revision 1; the last write was at {time}"), "seconds ago", "sound: "]);
-    let drilled: Value = serde_json::from_str(&expect_exit(&drill(&site, &["-o", "json"]), 0)).expect("JSON");
-    assert!(drilled["last_write"] == *time && drilled["last_write_age_seconds"].is_u64(), "{drilled}");
+    says(
+        &expect_exit(&drill(&site, &[]), 0),
+        &[&format!("revision 1; the last write was at {time}"), "seconds ago", "sound: "],
+    );
+    let drilled: Value =
+        serde_json::from_str(&expect_exit(&drill(&site, &["-o", "json"]), 0)).expect("JSON");
+    assert!(
+        drilled["last_write"] == *time && drilled["last_write_age_seconds"].is_u64(),
+        "{drilled}"
+    );
 
     fs::remove_file(&site.objects("files")[0]).expect("removable");
-    says(&expect_exit(&status(&site, &[]), 4), &["is missing", "the latest state cannot be restored"]);
+    says(
+        &expect_exit(&status(&site, &[]), 4),
+        &["is missing", "the latest state cannot be restored"],
+    );
     expect_exit(&drill(&site, &[]), 4);
 }
 
@@ -90,8 +110,10 @@ fn deleted_files_or_log_objects_are_noticed_and_replaced_under_writes() {
 fn a_shutdown_replaces_objects_that_were_deleted_since_the_last_verification() {
     let site = Site::new();
     // With this interval, no periodic verification runs during the first 40 seconds.
-    let server =
-        Server::start(Path::new(&site.path("data")), &["--archive", &site.place(), "--archive-every", "1h", "--drain-ms", DRAIN_MS]);
+    let server = Server::start(
+        Path::new(&site.path("data")),
+        &["--archive", &site.place(), "--archive-every", "1h", "--drain-ms", DRAIN_MS],
+    );
     caught_up(&server);
     expect_exit(&server.client(&["archive", "snapshot"], b""), 0);
     put(&server, "k", "v");

@@ -12,7 +12,11 @@ const ROOT_TOKEN: &str = "the-root-token-of-this-test";
 /// The disk space that the database in a data directory occupies, which excludes the reserve file.
 fn database_bytes(path: &Path) -> u64 {
     let children = fs::read_dir(path).into_iter().flatten().flatten();
-    children.filter_map(|child| Some(child.metadata().ok()?.blocks() * 512 + database_bytes(&child.path()))).sum()
+    children
+        .filter_map(|child| {
+            Some(child.metadata().ok()?.blocks() * 512 + database_bytes(&child.path()))
+        })
+        .sum()
 }
 
 #[test]
@@ -20,12 +24,18 @@ fn a_restore_does_not_need_disk_space_for_the_log_that_it_replays() {
     let site = Site::new();
     let server = site.serve("data");
     for round in 0..200_u8 {
-        expect_exit(&server.client(&["put", "overwritten", "-"], &vec![b'a' + round % 26; 1 << 20]), 0);
+        expect_exit(
+            &server.client(&["put", "overwritten", "-"], &vec![b'a' + round % 26; 1 << 20]),
+            0,
+        );
     }
     let last = entries(&server);
     server.stop();
     let mut restore = kvstore(&["restore", &site.place(), "--data-dir", &site.path("restored")]);
-    let (mut child, mut peak) = (restore.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the command starts"), 0);
+    let (mut child, mut peak) = (
+        restore.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the command starts"),
+        0,
+    );
     eventually("the restore ends", || {
         peak = peak.max(database_bytes(Path::new(&site.path("restored/db-000001"))));
         child.try_wait().expect("a status").is_some()
@@ -38,12 +48,15 @@ fn a_restore_does_not_need_disk_space_for_the_log_that_it_replays() {
 #[test]
 fn tokens_survive_a_restore_on_request_and_are_counted_otherwise() {
     let site = Site::new();
-    let serve =
-        |data: &str, arguments: &[&str]| Server::start_with(Path::new(&site.path(data)), arguments, &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
+    let serve = |data: &str, arguments: &[&str]| {
+        Server::start_with(Path::new(&site.path(data)), arguments, &[("KVSTORE_TOKEN", ROOT_TOKEN)])
+    };
     let server = serve("data", &["--archive", &site.place(), "--drain-ms", DRAIN_MS]);
-    let as_root = |arguments: &[&str]| expect_exit(&server.client(&[arguments, &["--token", ROOT_TOKEN]].concat(), b""), 0);
-    let [application, revoked, _] =
-        ["application", "revoked", "other"].map(|name| as_root(&["token", "create", name, "--rights", "write"]));
+    let as_root = |arguments: &[&str]| {
+        expect_exit(&server.client(&[arguments, &["--token", ROOT_TOKEN]].concat(), b""), 0)
+    };
+    let [application, revoked, _] = ["application", "revoked", "other"]
+        .map(|name| as_root(&["token", "create", name, "--rights", "write"]));
     as_root(&["token", "revoke", "revoked"]);
     as_root(&["backup", &site.path("backup")]);
     expect_exit(&server.client(&["archive", "snapshot", "--token", application.trim()], b""), 2);
@@ -51,13 +64,24 @@ fn tokens_survive_a_restore_on_request_and_are_counted_otherwise() {
 
     for source in ["place", "backup"] {
         let restore = |data: &str, flags: &[&str]| {
-            run(kvstore(&[&["restore", &site.path(source), "--data-dir", &site.path(data)], flags].concat()), b"")
+            run(
+                kvstore(
+                    &[&["restore", &site.path(source), "--data-dir", &site.path(data)], flags]
+                        .concat(),
+                ),
+                b"",
+            )
         };
-        let may_write = |server: &Server, token: &str| server.client(&["put", "k", "v", "--token", token.trim()], b"").status.success();
+        let may_write = |server: &Server, token: &str| {
+            server.client(&["put", "k", "v", "--token", token.trim()], b"").status.success()
+        };
         let (dropped, kept) = (format!("{source}-dropped"), format!("{source}-kept"));
         let output = restore(&dropped, &["-o", "json"]);
         says(&text(&output.stderr), &["2 API tokens were dropped", "--keep-tokens"]);
-        assert_eq!(serde_json::from_str::<Value>(&expect_exit(&output, 0)).expect("JSON")["tokens_dropped"], 2);
+        assert_eq!(
+            serde_json::from_str::<Value>(&expect_exit(&output, 0)).expect("JSON")["tokens_dropped"],
+            2
+        );
         assert!(!may_write(&serve(&dropped, &[]), &application));
 
         let output = restore(&kept, &["--keep-tokens"]);
@@ -75,20 +99,31 @@ fn two_restores_of_the_same_point_issue_different_revisions() {
     server.stop();
     let first_revision = |name: &str, is_archived: bool| {
         expect_exit(&site.restore(name, &["--at", &point]), 0);
-        let server = if is_archived { site.serve(name) } else { Server::start(Path::new(&site.path(name)), &[]) };
+        let server = if is_archived {
+            site.serve(name)
+        } else {
+            Server::start(Path::new(&site.path(name)), &[])
+        };
         let (revision, _) = put(&server, "k", name);
         server.stop();
         revision.parse::<u64>().expect("a revision")
     };
     assert_ne!(first_revision("unarchived-1", false), first_revision("unarchived-2", false));
     let (earlier, later) = (first_revision("archived-1", true), first_revision("archived-2", true));
-    assert!(later > earlier + 1_000_000_000, "{later} does not leave room for writes that were lost after {earlier}");
+    assert!(
+        later > earlier + 1_000_000_000,
+        "{later} does not leave room for writes that were lost after {earlier}"
+    );
 }
 
 #[test]
 fn the_suggested_start_command_keeps_archiving() {
     let site = Site::new();
     site.serve("data").stop();
-    let expected = format!("start it with: kvstore serve --data-dir '{}' --archive {}\n", site.path("my data"), site.place());
+    let expected = format!(
+        "start it with: kvstore serve --data-dir '{}' --archive {}\n",
+        site.path("my data"),
+        site.place()
+    );
     says(&expect_exit(&site.restore("my data", &[]), 0), &[&expected]);
 }

@@ -31,8 +31,10 @@ fn everything(dir: &Path) -> BTreeMap<String, (Vec<u8>, std::time::SystemTime)> 
 }
 
 fn flip_the_largest_file(dir: &Path) {
-    let files = fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
-    let largest = files.max_by_key(|path| fs::metadata(path).map_or(0, |file| file.len())).expect("a file");
+    let files =
+        fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
+    let largest =
+        files.max_by_key(|path| fs::metadata(path).map_or(0, |file| file.len())).expect("a file");
     let mut bytes = fs::read(&largest).expect("readable");
     let middle = bytes.len() / 2;
     *bytes.get_mut(middle).expect("a byte in the middle") ^= 1;
@@ -71,7 +73,10 @@ fn damage_is_named_counted_and_has_an_exit_code() {
     flip_the_largest_file(&data.join("db-000001"));
     flip_the_largest_file(&copy.join("db"));
     let said = expect_exit(&check(&data), 4);
-    assert!(said.contains("can't be read") && said.contains("DAMAGED: ") && said.contains("finding"), "{said}");
+    assert!(
+        said.contains("can't be read") && said.contains("DAMAGED: ") && said.contains("finding"),
+        "{said}"
+    );
     let said = expect_exit(&check(&copy), 4);
     assert!(said.contains("checksum that it was written with"), "{said}");
     fs::remove_file(copy.join("kvstore-backup.b3")).expect("removable");
@@ -88,7 +93,9 @@ fn a_torn_end_of_the_log_is_reported_and_stays() {
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.signal(rustix::process::Signal::KILL);
     server.wait();
-    let logs = fs::read_dir(data.join("db-000001/wal")).expect("a log").map(|entry| entry.expect("an entry").path());
+    let logs = fs::read_dir(data.join("db-000001/wal"))
+        .expect("a log")
+        .map(|entry| entry.expect("an entry").path());
     let log = logs.max().expect("a log");
     let mut bytes = fs::read(&log).expect("readable");
     // The first sector of a record, and nothing but unused room after it.
@@ -134,7 +141,9 @@ fn all_that_is_wrong_with_a_small_backup_is_told() {
     server.stop();
     flip_the_largest_file(&copy.join("db"));
     let identity = copy.join("db/IDENTITY");
-    let options = fs::read_dir(copy.join("db")).expect("a directory").map(|entry| entry.expect("an entry").path());
+    let options = fs::read_dir(copy.join("db"))
+        .expect("a directory")
+        .map(|entry| entry.expect("an entry").path());
     let other = if identity.exists() {
         identity
     } else {
@@ -146,6 +155,10 @@ fn all_that_is_wrong_with_a_small_backup_is_told() {
     fs::write(&other, bytes).expect("writable");
     let said = expect_exit(&check(&copy), 4);
     let name = other.file_name().expect("a name").to_string_lossy().into_owned();
-    assert!(said.contains(".blob does not have the checksum") && said.contains(&format!("{name} does not have the checksum")), "{said}");
+    assert!(
+        said.contains(".blob does not have the checksum")
+            && said.contains(&format!("{name} does not have the checksum")),
+        "{said}"
+    );
     assert!(!said.contains("(0 records"), "what the files hold was not looked at: {said}");
 }

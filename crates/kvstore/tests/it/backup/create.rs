@@ -55,9 +55,16 @@ impl Writer {
     fn start(url: &str) -> Self {
         let (acknowledged, over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let thread = std::thread::spawn({
-            let (acknowledged, over, client) = (Arc::clone(&acknowledged), Arc::clone(&over), Client::new(url, None).expect("a URL"));
+            let (acknowledged, over, client) = (
+                Arc::clone(&acknowledged),
+                Arc::clone(&over),
+                Client::new(url, None).expect("a URL"),
+            );
             move || {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+                let runtime = tokio::runtime::Builder::new_current_thread()
+                    .enable_all()
+                    .build()
+                    .expect("a runtime");
                 runtime.block_on(async {
                     for number in 1.. {
                         let item = |key: String, value: Vec<u8>| {
@@ -103,7 +110,10 @@ fn what_was_acknowledged_before_a_backup_is_in_it_and_it_is_one_consistent_prefi
     let writer = Writer::start(&server.url);
     eventually("some numbers are written", || writer.acknowledged() > 200);
     let before = writer.acknowledged();
-    let said = expect_exit(&server.client(&["backup", copy.to_str().expect("UTF-8"), "--rate-mb", "20"], b""), 0);
+    let said = expect_exit(
+        &server.client(&["backup", copy.to_str().expect("UTF-8"), "--rate-mb", "20"], b""),
+        0,
+    );
     let after = writer.acknowledged();
     assert!(after > before, "nothing was written while the backup ran");
     eventually("some more numbers are written", || writer.acknowledged() > after + 200);
@@ -114,18 +124,36 @@ fn what_was_acknowledged_before_a_backup_is_in_it_and_it_is_one_consistent_prefi
     std::fs::remove_dir_all(&data).expect("wiped");
     let restored = run(restore(&copy, &data), b"");
     let restored = expect_exit(&restored, 0);
-    let revision = said.strip_prefix("backed up revision ").and_then(|rest| rest.split_whitespace().next()).expect("a revision");
-    assert!(restored.starts_with(&format!("restored revision {revision} ")), "backed up {revision}, and then {restored}");
+    let revision = said
+        .strip_prefix("backed up revision ")
+        .and_then(|rest| rest.split_whitespace().next())
+        .expect("a revision");
+    assert!(
+        restored.starts_with(&format!("restored revision {revision} ")),
+        "backed up {revision}, and then {restored}"
+    );
 
     let server = Server::start(&data, &[]);
-    let small: u64 = expect_exit(&server.client(&["get", "small"], b""), 0).parse().expect("a number");
-    assert!((before..=after + 1).contains(&small), "{before} was acknowledged before, {after} after, and the backup has {small}");
+    let small: u64 =
+        expect_exit(&server.client(&["get", "small"], b""), 0).parse().expect("a number");
+    assert!(
+        (before..=after + 1).contains(&small),
+        "{before} was acknowledged before, {after} after, and the backup has {small}"
+    );
     let large = server.client(&["get", "large"], b"").stdout;
     assert_eq!(large, format!("{small:08}").into_bytes().repeat(1_000), "both keys of a batch");
     let logged = expect_exit(&server.client(&["list", "--prefix", "log/", "--keys-only"], b""), 0);
     let expected: String = (1..=small).map(|number| format!("log/{number:08}\n")).collect();
-    assert!(logged == expected, "all numbers up to {small} and no more: {} lines", logged.lines().count());
-    assert_eq!(server.client(&["get", "noise/7"], b"").stdout.len(), 1 << 20, "what lay in tables before");
+    assert!(
+        logged == expected,
+        "all numbers up to {small} and no more: {} lines",
+        logged.lines().count()
+    );
+    assert_eq!(
+        server.client(&["get", "noise/7"], b"").stdout.len(),
+        1 << 20,
+        "what lay in tables before"
+    );
     server.stop();
 }
 
@@ -188,7 +216,11 @@ fn a_backup_does_not_take_the_place_of_a_link() {
     std::os::unix::fs::symlink(dir.path().join("elsewhere"), &link).expect("a link");
     let refused = server.client(&["backup", &link.display().to_string()], b"");
     expect_exit(&refused, 3);
-    assert!(text(&refused.stderr).contains("name a new directory in it"), "{}", text(&refused.stderr));
+    assert!(
+        text(&refused.stderr).contains("name a new directory in it"),
+        "{}",
+        text(&refused.stderr)
+    );
     assert_eq!(names(dir.path()), ["data", "elsewhere", "link"]);
     let inside = link.join("backup");
     expect_exit(&server.client(&["backup", &inside.display().to_string()], b""), 0);
@@ -198,7 +230,8 @@ fn a_backup_does_not_take_the_place_of_a_link() {
 #[test]
 fn a_backup_needs_the_token() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "secret-token")]);
+    let server =
+        Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "secret-token")]);
     let target = dir.path().join("copy");
     let target = target.to_str().expect("UTF-8");
     let refused = server.client(&["backup", target], b"");
@@ -226,7 +259,11 @@ fn slow_backup(server: &Server) -> TcpStream {
 
 fn begin_backup(server: &Server, rate_mb: u32) -> TcpStream {
     let mut stream = server.connect();
-    write!(stream, "GET /kv-store/v1/backup/?rate_mb={rate_mb} HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("a request is sent");
+    write!(
+        stream,
+        "GET /kv-store/v1/backup/?rate_mb={rate_mb} HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    )
+    .expect("a request is sent");
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         let mut byte = [0];
@@ -308,9 +345,11 @@ fn a_signal_ends_the_client_and_removes_what_had_come() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server = filled(&data, &[]);
-    let mut command = kvstore(&["backup", dir.path().join("copy").to_str().expect("UTF-8"), "--rate-mb", "1"]);
+    let mut command =
+        kvstore(&["backup", dir.path().join("copy").to_str().expect("UTF-8"), "--rate-mb", "1"]);
     command.env("KVSTORE_URL", &server.url);
-    let mut client = command.stderr(std::process::Stdio::piped()).spawn().expect("the client starts");
+    let mut client =
+        command.stderr(std::process::Stdio::piped()).spawn().expect("the client starts");
     eventually("the backup is under way", || dir.path().join("copy.partial").join("db").exists());
     let pid = Pid::from_raw(i32::try_from(client.id()).expect("a pid")).expect("a pid");
     kill_process(pid, Signal::INT).expect("the process is there");
@@ -329,7 +368,11 @@ fn an_archive_that_another_client_fetched_is_restored() {
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     let copy: PathBuf = dir.path().join("copy");
     std::fs::create_dir(&copy).expect("a directory");
-    let line = format!("set -o pipefail; curl -sf {}/kv-store/v1/backup/ | tar -xf - -C '{}'", server.url, copy.display());
+    let line = format!(
+        "set -o pipefail; curl -sf {}/kv-store/v1/backup/ | tar -xf - -C '{}'",
+        server.url,
+        copy.display()
+    );
     let mut shell = std::process::Command::new("bash");
     shell.args(["-c", &line]);
     expect_exit(&run(shell, b""), 0);
@@ -347,7 +390,8 @@ fn a_full_disk_is_said_and_what_had_come_is_removed() {
     let disk = dir.path().join("disk");
     std::fs::create_dir(&disk).expect("a directory");
     let binary = env!("CARGO_BIN_EXE_kvstore");
-    let line = format!("'{binary}' backup {0}/copy; code=$?; ls -A {0}; exit $code", disk.display());
+    let line =
+        format!("'{binary}' backup {0}/copy; code=$?; ls -A {0}; exit $code", disk.display());
     let output = run(on_a_small_disk(&disk, &line, &server.url), b"");
     assert_eq!(expect_exit(&output, 3), "", "nothing is left on the disk");
     assert!(text(&output.stderr).contains("No space left on device"), "{}", text(&output.stderr));
@@ -361,6 +405,9 @@ pub(crate) fn on_a_small_disk(disk: &Path, line: &str, url: &str) -> std::proces
         command.arg("--map-root-user");
     }
     let line = format!("mount -t tmpfs -o size=4m none '{}' && {line}", disk.display());
-    command.args(["--mount", "bash", "-c", &line]).env("KVSTORE_URL", url).env_remove("KVSTORE_TOKEN");
+    command
+        .args(["--mount", "bash", "-c", &line])
+        .env("KVSTORE_URL", url)
+        .env_remove("KVSTORE_TOKEN");
     command
 }

@@ -18,7 +18,10 @@ fn backed_up() -> (TempDir, Server, PathBuf) {
     let dir = TempDir::new().expect("a directory");
     let server = filled(&dir.path().join("data"), &[]);
     let copy = dir.path().join("copy");
-    expect_exit(&server.client(&["backup", copy.to_str().expect("UTF-8"), "--rate-mb", "0"], b""), 0);
+    expect_exit(
+        &server.client(&["backup", copy.to_str().expect("UTF-8"), "--rate-mb", "0"], b""),
+        0,
+    );
     (dir, server, copy)
 }
 
@@ -36,8 +39,13 @@ fn a_restored_store_says_what_it_was_made_from_and_is_another() {
     fs::create_dir(&data).expect("an empty directory will do");
     expect_exit(&run(restore(&copy, &data), b""), 0);
     let identity = |dir: &str| fs::read_to_string(dir).expect("an identity");
-    let (old, new) = (identity(&format!("{}/data/IDENTITY", dir.path().display())), identity(&format!("{}/IDENTITY", data.display())));
-    let id = |text: &str| text.lines().find_map(|line| line.strip_prefix("id ")).expect("an id").to_owned();
+    let (old, new) = (
+        identity(&format!("{}/data/IDENTITY", dir.path().display())),
+        identity(&format!("{}/IDENTITY", data.display())),
+    );
+    let id = |text: &str| {
+        text.lines().find_map(|line| line.strip_prefix("id ")).expect("an id").to_owned()
+    };
     assert_ne!(id(&old), id(&new));
     assert!(new.contains(&format!("restored from {} at revision 12\n", id(&old))), "{new}");
     assert_eq!(names(&data), ["CURRENT", "IDENTITY", "LOCK", "MARK", "db-000001"]);
@@ -48,7 +56,9 @@ fn a_restored_store_says_what_it_was_made_from_and_is_another() {
     // What the original gives after the backup, the other never gives.
     let revision = |server: &Server, key: &str| {
         let entry = expect_exit(&server.client(&["get", key, "-o", "json"], b""), 0);
-        serde_json::from_str::<serde_json::Value>(&entry).expect("JSON")["revision"].as_u64().expect("a revision")
+        serde_json::from_str::<serde_json::Value>(&entry).expect("JSON")["revision"]
+            .as_u64()
+            .expect("a revision")
     };
     assert_eq!(revision(&other, "k"), 12 + 1_000_000_000_000 + 1);
     other.stop();
@@ -90,7 +100,11 @@ fn a_store_without_a_write_is_replaced_and_no_other() {
 
     // A restore that fails leaves a directory that can be served, and restored into.
     let damaged = dir.path().join("damaged");
-    let copied = std::process::Command::new("cp").arg("-r").args([&copy, &damaged]).status().expect("cp runs");
+    let copied = std::process::Command::new("cp")
+        .arg("-r")
+        .args([&copy, &damaged])
+        .status()
+        .expect("cp runs");
     assert!(copied.success());
     flip(&largest(&damaged), 500_000);
     refused(&damaged, &data, 4);
@@ -99,7 +113,10 @@ fn a_store_without_a_write_is_replaced_and_no_other() {
 
     let notes = data.join("notes.txt");
     fs::write(&notes, "mine").expect("a file");
-    assert!(refused(&copy, &data, 3).contains("holds data already"), "a file of somebody's lies there");
+    assert!(
+        refused(&copy, &data, 3).contains("holds data already"),
+        "a file of somebody's lies there"
+    );
     fs::remove_file(notes).expect("removable");
     expect_exit(&run(restore(&copy, &data), b""), 0);
     let server = Server::start(&data, &[]);
@@ -117,7 +134,10 @@ fn a_store_that_only_looks_as_if_nothing_was_written_is_not_replaced() {
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     expect_exit(&server.client(&["delete", "k"], b""), 0);
     server.stop();
-    assert!(refused(&copy, &emptied, 3).contains("holds data already"), "its changes may still be followed");
+    assert!(
+        refused(&copy, &emptied, 3).contains("holds data already"),
+        "its changes may still be followed"
+    );
 
     let mut server = Server::start(&torn, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
@@ -125,7 +145,10 @@ fn a_store_that_only_looks_as_if_nothing_was_written_is_not_replaced() {
     server.wait();
     let (log, aside) = (torn.join("db-000001/wal"), dir.path().join("aside"));
     fs::rename(&log, &aside).expect("the log is put aside");
-    assert!(refused(&copy, &torn, 3).contains("holds data already"), "only the mark tells of the write");
+    assert!(
+        refused(&copy, &torn, 3).contains("holds data already"),
+        "only the mark tells of the write"
+    );
     let _ = fs::remove_dir_all(&log);
     fs::rename(&aside, &log).expect("the log is put back");
     let server = Server::start(&torn, &[]);
@@ -137,7 +160,12 @@ fn a_store_that_only_looks_as_if_nothing_was_written_is_not_replaced() {
 fn after(copy: &Path, code: i32, change: impl Fn(&Path)) -> String {
     let dir = TempDir::new().expect("a directory");
     let changed = dir.path().join("changed");
-    let copied = std::process::Command::new("cp").arg("-r").arg(copy).arg(&changed).status().expect("cp runs");
+    let copied = std::process::Command::new("cp")
+        .arg("-r")
+        .arg(copy)
+        .arg(&changed)
+        .status()
+        .expect("cp runs");
     assert!(copied.success());
     change(&changed);
     let said = refused(&changed, &dir.path().join("data"), code);
@@ -166,11 +194,17 @@ fn a_damaged_backup_is_refused_and_the_file_is_named() {
     assert!(said.contains(".blob is missing"), "{said}");
     let said = after(&copy, 4, |backup| fs::write(largest(backup), "short").expect("writable"));
     assert!(said.contains("has 5 bytes"), "{said}");
-    let said = after(&copy, 4, |backup| fs::remove_file(backup.join("kvstore-backup.b3")).expect("removable"));
+    let said = after(&copy, 4, |backup| {
+        fs::remove_file(backup.join("kvstore-backup.b3")).expect("removable")
+    });
     assert!(said.contains("cut short"), "{said}");
     let said = after(&copy, 4, |backup| {
         let text = fs::read_to_string(backup.join("kvstore-backup.json")).expect("readable");
-        fs::write(backup.join("kvstore-backup.json"), text.replace("\"revision\": 12", "\"revision\": 13")).expect("writable");
+        fs::write(
+            backup.join("kvstore-backup.json"),
+            text.replace("\"revision\": 12", "\"revision\": 13"),
+        )
+        .expect("writable");
     });
     assert!(said.contains("kvstore-backup.json") && said.contains("checksum"), "{said}");
 }
@@ -197,9 +231,17 @@ fn files_of_another_store_are_said_to_be_that() {
             })
         };
         let said = with("db");
-        assert!(said.contains("is perhaps of another backup, or of another store; this one is of the store "), "{said}");
+        assert!(
+            said.contains(
+                "is perhaps of another backup, or of another store; this one is of the store "
+            ),
+            "{said}"
+        );
         let said = with("kvstore-backup.json");
-        assert!(said.contains("checksum") && said.contains("it was changed, or is another backup's"), "{said}");
+        assert!(
+            said.contains("checksum") && said.contains("it was changed, or is another backup's"),
+            "{said}"
+        );
     }
 }
 
@@ -208,7 +250,10 @@ fn files_of_another_store_are_said_to_be_that() {
 fn nothing_is_backed_up_or_restored_into_a_data_directory_or_a_backup() {
     let (dir, server, copy) = backed_up();
     let data = dir.path().join("data");
-    for (place, what) in [(data.join("copy"), "lies in the data directory"), (copy.join("deep/copy"), "lies in the backup")] {
+    for (place, what) in [
+        (data.join("copy"), "lies in the data directory"),
+        (copy.join("deep/copy"), "lies in the backup"),
+    ] {
         let before = (names(&data), names(&copy));
         let output = server.client(&["backup", place.to_str().expect("UTF-8")], b"");
         expect_exit(&output, 3);
@@ -226,13 +271,21 @@ fn what_is_no_backup_or_a_newer_one_is_refused() {
     server.stop();
     let said = after(&copy, 3, |backup| {
         let text = fs::read_to_string(backup.join("kvstore-backup.json")).expect("readable");
-        fs::write(backup.join("kvstore-backup.json"), text.replace("\"format\": 1", "\"format\": 2")).expect("writable");
+        fs::write(
+            backup.join("kvstore-backup.json"),
+            text.replace("\"format\": 1", "\"format\": 2"),
+        )
+        .expect("writable");
     });
     assert!(said.contains("newer kvstore"), "{said}");
-    let said = after(&copy, 3, |backup| fs::write(backup.join("kvstore-backup.json"), "{\"kind\": \"mail\"}").expect("writable"));
+    let said = after(&copy, 3, |backup| {
+        fs::write(backup.join("kvstore-backup.json"), "{\"kind\": \"mail\"}").expect("writable")
+    });
     assert!(said.contains("not a kvstore backup"), "{said}");
     let target = dir.path().join("target");
-    for other in [dir.path().join("data"), dir.path().join("nowhere"), copy.join("kvstore-backup.json")] {
+    for other in
+        [dir.path().join("data"), dir.path().join("nowhere"), copy.join("kvstore-backup.json")]
+    {
         let said = refused(&other, &target, 3);
         assert!(said.contains("not a kvstore backup"), "{}: {said}", other.display());
     }
@@ -245,12 +298,20 @@ fn a_full_disk_is_said_and_the_restore_can_be_run_again() {
     let disk = dir.path().join("disk");
     fs::create_dir(&disk).expect("a directory");
     let binary = env!("CARGO_BIN_EXE_kvstore");
-    let line = format!("'{binary}' restore {} --data-dir {1}/data; code=$?; ls -A {1}; exit $code", copy.display(), disk.display());
+    let line = format!(
+        "'{binary}' restore {} --data-dir {1}/data; code=$?; ls -A {1}; exit $code",
+        copy.display(),
+        disk.display()
+    );
     let output = run(on_a_small_disk(&disk, &line, ""), b"");
     assert_eq!(expect_exit(&output, 3), "", "nothing is left on the disk");
     assert!(text(&output.stderr).contains("No space left on device"), "{}", text(&output.stderr));
     // A mount point is there before the restore: it stays.
-    let line = format!("'{binary}' restore {} --data-dir {1}; code=$?; ls -A {1}; exit $code", copy.display(), disk.display());
+    let line = format!(
+        "'{binary}' restore {} --data-dir {1}; code=$?; ls -A {1}; exit $code",
+        copy.display(),
+        disk.display()
+    );
     let output = run(on_a_small_disk(&disk, &line, ""), b"");
     assert_eq!(expect_exit(&output, 3), "", "nothing is left on the disk");
 }
@@ -265,7 +326,8 @@ fn a_restore_that_was_cut_short_is_no_data_directory_and_is_taken_over() {
     fs::write(data.join("RESTORING"), "").expect("a file");
     fs::write(data.join("LOCK"), "").expect("a file");
     fs::copy(largest(&copy), data.join("db-000001/000099.sst")).expect("a file");
-    let mut serve = crate::support::running::kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
+    let mut serve =
+        crate::support::running::kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
     serve.arg(&data);
     let output = run(serve, b"");
     expect_exit(&output, 3);

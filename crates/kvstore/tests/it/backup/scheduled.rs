@@ -28,7 +28,8 @@ fn arguments<'a>(backups: &'a Path, more: &[&'a str]) -> Vec<&'a str> {
 }
 
 fn health(server: &Server) -> Value {
-    let health: Value = serde_json::from_str(&expect_exit(&server.client(&["health"], b""), 0)).expect("JSON");
+    let health: Value =
+        serde_json::from_str(&expect_exit(&server.client(&["health"], b""), 0)).expect("JSON");
     health.get("backup").cloned().unwrap_or_default()
 }
 
@@ -39,14 +40,19 @@ fn a_backup_is_made_at_once_and_not_at_the_next_start_and_can_be_restored() {
     let (dir, data, backups) = places();
     let server = Server::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
-    assert!(health(&server).is_null() && !server.http_get("/metrics").contains("kvstore_backup_"), "none were asked for");
+    assert!(
+        health(&server).is_null() && !server.http_get("/metrics").contains("kvstore_backup_"),
+        "none were asked for"
+    );
     server.stop();
 
     let server = Server::start(&data, &arguments(&backups, &["--backup-every", "6h"]));
     server.wait_for(MADE);
     let made = names(&backups);
     assert_eq!(made.len(), 1, "{made:?}");
-    eventually("health tells of it", || health(&server)["age_seconds"].as_u64().is_some_and(|age| age < 60));
+    eventually("health tells of it", || {
+        health(&server)["age_seconds"].as_u64().is_some_and(|age| age < 60)
+    });
     assert_eq!(health(&server)["failed"], false);
     let metrics = server.http_get("/metrics");
     assert!(metrics.contains("kvstore_backup_interval_seconds 21600"), "{metrics}");
@@ -70,12 +76,16 @@ fn a_backup_is_made_at_once_and_not_at_the_next_start_and_can_be_restored() {
 #[test]
 fn old_backups_go_once_there_is_a_new_one_and_nothing_else_does() {
     let (_dir, data, backups) = places();
-    let server = Server::start(&data, &arguments(&backups, &["--backup-every", "1s", "--backup-keep", "2"]));
+    let server =
+        Server::start(&data, &arguments(&backups, &["--backup-every", "1s", "--backup-keep", "2"]));
     server.wait_for(MADE);
     // Renamed, made by hand, or of others: none of these is the schedule's.
     let first = names(&backups).remove(0);
     fs::rename(backups.join(&first), backups.join("before-the-migration")).expect("renamed");
-    expect_exit(&server.client(&["backup", backups.join("by-hand").to_str().expect("UTF-8")], b""), 0);
+    expect_exit(
+        &server.client(&["backup", backups.join("by-hand").to_str().expect("UTF-8")], b""),
+        0,
+    );
     let foreign = "kvstore-20010101T000000Z-ffffffff";
     fs::create_dir(backups.join(foreign)).expect("a directory");
     let of_the_schedule = || {
@@ -122,7 +132,11 @@ fn a_stop_does_not_wait_for_a_backup() {
     eventually("a backup is under way", || !names(&backups).is_empty());
     let said = server.stop();
     assert!(!said.contains("a scheduled backup failed"), "{said}");
-    assert!(names(&backups).iter().all(|name| !name.ends_with(".partial")), "{:?}", names(&backups));
+    assert!(
+        names(&backups).iter().all(|name| !name.ends_with(".partial")),
+        "{:?}",
+        names(&backups)
+    );
 }
 
 #[test]
@@ -145,9 +159,11 @@ fn what_keeps_a_backup_from_being_made_is_told_and_tried_again_while_the_server_
 
     let inside = data.join("backups");
     fs::create_dir(&inside).expect("a directory");
-    for (place, reason) in
-        [(&inside, "lies in the data directory"), (&data, "lies in the data directory"), (&data.join("IDENTITY"), "not a directory")]
-    {
+    for (place, reason) in [
+        (&inside, "lies in the data directory"),
+        (&data, "lies in the data directory"),
+        (&data.join("IDENTITY"), "not a directory"),
+    ] {
         let server = Server::start(&data, &arguments(place, &[]));
         failed(&server, reason);
         server.stop();
@@ -164,13 +180,16 @@ fn what_keeps_a_backup_from_being_made_is_told_and_tried_again_while_the_server_
 fn a_copy_that_was_damaged_does_not_count_and_the_one_before_stays() {
     let (_dir, data, backups) = places();
     filled(&data, &[]).stop();
-    let server = Server::start(&data, &arguments(&backups, &["--backup-every", "1s", "--backup-keep", "1"]));
+    let server =
+        Server::start(&data, &arguments(&backups, &["--backup-every", "1s", "--backup-keep", "1"]));
     server.wait_for(MADE);
     eventually("damage is found", || {
         for name in names(&backups).iter().filter(|name| name.ends_with(".partial")) {
             // Some are renamed or removed meanwhile.
             let files = fs::read_dir(backups.join(name).join("db")).into_iter().flatten().flatten();
-            for file in files.filter_map(|file| fs::OpenOptions::new().write(true).open(file.path()).ok()) {
+            for file in
+                files.filter_map(|file| fs::OpenOptions::new().write(true).open(file.path()).ok())
+            {
                 let _ = file.write_at(b"?", 0);
             }
         }

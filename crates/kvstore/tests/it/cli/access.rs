@@ -19,23 +19,36 @@ fn client(server: &Server, token: &str, arguments: &[&str]) -> Output {
 fn tokens_are_made_used_and_revoked() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = Server::start_with(&data, &["--log", "info,requests=debug"], &[("KVSTORE_TOKEN", "first")]);
+    let server =
+        Server::start_with(&data, &["--log", "info,requests=debug"], &[("KVSTORE_TOKEN", "first")]);
 
-    let made = client(&server, "first", &["token", "create", "web", "--rights", "read,write", "--prefix", "web:"]);
+    let made = client(
+        &server,
+        "first",
+        &["token", "create", "web", "--rights", "read,write", "--prefix", "web:"],
+    );
     let token = expect_exit(&made, 0).trim().to_owned();
     expect_exit(&client(&server, &token, &["put", "web:a", "1"]), 0);
     assert_eq!(expect_exit(&client(&server, &token, &["get", "web:a"]), 0), "1");
     let refused = client(&server, &token, &["put", "other", "1"]);
-    assert!(!refused.status.success() && text(&refused.stderr).contains("HTTP 403"), "{}", text(&refused.stderr));
+    assert!(
+        !refused.status.success() && text(&refused.stderr).contains("HTTP 403"),
+        "{}",
+        text(&refused.stderr)
+    );
 
     let listed = expect_exit(&client(&server, "first", &["token", "list"]), 0);
     assert!(listed.contains("web:") && !listed.contains(&token), "{listed}");
     expect_exit(&client(&server, "first", &["token", "revoke", "web"]), 0);
-    assert!(!client(&server, &token, &["get", "web:a"]).status.success(), "a revoked token is good");
+    assert!(
+        !client(&server, &token, &["get", "web:a"]).status.success(),
+        "a revoked token is good"
+    );
 
     let said = server.stop();
     assert!(!said.contains(&token), "the log holds a token: {said}");
-    let events: Vec<Value> = said.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let events: Vec<Value> =
+        said.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let logged = |holds: &dyn Fn(&Value) -> bool| events.iter().any(holds);
     assert!(
         logged(&|event| {
@@ -55,17 +68,30 @@ fn tokens_are_made_used_and_revoked() {
 fn a_token_reads_here_and_writes_there() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "first")]);
-    let create =
-        |arguments: &str| client(&server, "first", &["token", "create", "ada"].into_iter().chain(arguments.split(' ')).collect::<Vec<_>>());
+    let create = |arguments: &str| {
+        client(
+            &server,
+            "first",
+            &["token", "create", "ada"].into_iter().chain(arguments.split(' ')).collect::<Vec<_>>(),
+        )
+    };
     for wrong in ["--grant read=", "--grant read:team/", "--grant read --prefix team/"] {
         expect_exit(&create(wrong), 2);
     }
-    let token = expect_exit(&create("--rights read --prefix team/ --grant write=team/a=1, --grant metrics"), 0).trim().to_owned();
+    let token = expect_exit(
+        &create("--rights read --prefix team/ --grant write=team/a=1, --grant metrics"),
+        0,
+    )
+    .trim()
+    .to_owned();
     expect_exit(&client(&server, &token, &["put", "team/a=1,x", "1"]), 0);
     assert_eq!(expect_exit(&client(&server, &token, &["get", "team/a=1,x"]), 0), "1");
     expect_exit(&client(&server, &token, &["put", "team/b", "1"]), 2);
     for (token, verb) in [("first", "list"), (&*token, "show")] {
-        assert_eq!(expect_exit(&client(&server, token, &["token", verb]), 0), "ada\tread\tteam/\t-\t-\twrite\tteam/a=1,\tmetrics\t\n");
+        assert_eq!(
+            expect_exit(&client(&server, token, &["token", verb]), 0),
+            "ada\tread\tteam/\t-\t-\twrite\tteam/a=1,\tmetrics\t\n"
+        );
     }
     server.stop();
 }
@@ -97,5 +123,9 @@ fn a_store_with_tokens_is_not_served_without_the_first() {
     let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
     command.arg(&data);
     let output = run(command, b"");
-    assert!(!output.status.success() && text(&output.stderr).contains("KVSTORE_TOKEN"), "{}", text(&output.stderr));
+    assert!(
+        !output.status.success() && text(&output.stderr).contains("KVSTORE_TOKEN"),
+        "{}",
+        text(&output.stderr)
+    );
 }

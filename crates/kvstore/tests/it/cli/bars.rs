@@ -9,7 +9,8 @@ use crate::{
 
 /// What a command of the client shows on a terminal of so many columns.
 fn on_a_terminal_of(columns: usize, server: &Server, arguments: &str) -> String {
-    let line = format!("stty rows 24 cols {columns}; {} {arguments}", env!("CARGO_BIN_EXE_kvstore"));
+    let line =
+        format!("stty rows 24 cols {columns}; {} {arguments}", env!("CARGO_BIN_EXE_kvstore"));
     let mut script = std::process::Command::new("script");
     script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
     script.env("KVSTORE_URL", &server.url).env("TERM", "xterm").env("SHELL", "/bin/bash");
@@ -23,7 +24,10 @@ fn frames(shown: &str) -> Vec<String> {
     while let Some((before, after)) = rest.split_once("\u{1b}[") {
         text.push_str(before);
         text.push('\r');
-        rest = after.trim_start_matches(|character: char| !character.is_ascii_alphabetic()).get(1..).unwrap_or_default();
+        rest = after
+            .trim_start_matches(|character: char| !character.is_ascii_alphabetic())
+            .get(1..)
+            .unwrap_or_default();
     }
     text.push_str(rest);
     let is_frame = |line: &&str| line.contains(['█', '░']) || line.contains("/s");
@@ -35,7 +39,9 @@ fn frames(shown: &str) -> Vec<String> {
 fn no_frame_is_wider_than_the_terminal() {
     let dir = TempDir::new().expect("a directory");
     let server = filled(&dir.path().join("data"), &[]);
-    let lines: String = (0..20_000).map(|n| format!("{{\"key\":\"k{n}\",\"value\":\"{}\"}}\n", "v".repeat(500))).collect();
+    let lines: String = (0..20_000)
+        .map(|n| format!("{{\"key\":\"k{n}\",\"value\":\"{}\"}}\n", "v".repeat(500)))
+        .collect();
     let file = dir.path().join("lines.ndjson");
     std::fs::write(&file, lines).expect("a file");
     for columns in [80, 50] {
@@ -51,8 +57,13 @@ fn no_frame_is_wider_than_the_terminal() {
             let frames = frames(&shown);
             assert!(!frames.is_empty(), "{command} showed no progress: {shown:?}");
             for frame in frames {
-                assert!(frame.chars().count() < columns, "{command} on {columns} columns: {frame:?}");
-                let rates = frame.split_whitespace().filter(|word| word.ends_with("/s") && !word.ends_with("B/s"));
+                assert!(
+                    frame.chars().count() < columns,
+                    "{command} on {columns} columns: {frame:?}"
+                );
+                let rates = frame
+                    .split_whitespace()
+                    .filter(|word| word.ends_with("/s") && !word.ends_with("B/s"));
                 assert!(rates.into_iter().all(|rate| !rate.contains('.')), "{command}: {frame:?}");
             }
         }
@@ -65,9 +76,13 @@ fn no_frame_is_wider_than_the_terminal() {
 fn an_export_to_a_terminal_shows_its_entries_alone() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    let lines: String = (0..20_000).map(|n| format!("{{\"key\":\"k{n:05}\",\"value\":\"v\"}}\n")).collect();
+    let lines: String =
+        (0..20_000).map(|n| format!("{{\"key\":\"k{n:05}\",\"value\":\"v\"}}\n")).collect();
     expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);
     let shown = on_a_terminal_of(80, &server, "export");
-    assert!(shown.replace("\r\n", "\n") == format!("{lines}20000 entries exported\n"), "something else was drawn");
+    assert!(
+        shown.replace("\r\n", "\n") == format!("{lines}20000 entries exported\n"),
+        "something else was drawn"
+    );
     server.stop();
 }

@@ -37,8 +37,16 @@ fn every_workload_does_what_it_says_and_leaves_nothing() {
         ("f", &["read", "read-modify-write"]),
     ] {
         let report = bench(&server, &["--workload", workload]);
-        assert_eq!((&report["workload"], &report["loop"]), (&workload.into(), &"closed".into()), "{report}");
-        assert_eq!((&report["operations"], &report["errors"]), (&2000.into(), &0.into()), "{report}");
+        assert_eq!(
+            (&report["workload"], &report["loop"]),
+            (&workload.into(), &"closed".into()),
+            "{report}"
+        );
+        assert_eq!(
+            (&report["operations"], &report["errors"]),
+            (&2000.into(), &0.into()),
+            "{report}"
+        );
         assert_eq!(report["load"]["records"], 500, "{report}");
         let found = report["kinds"].as_object().expect("kinds");
         assert_eq!(found.keys().collect::<Vec<_>>(), kinds, "{report}");
@@ -49,12 +57,28 @@ fn every_workload_does_what_it_says_and_leaves_nothing() {
             assert!(0 < at("p50") && at("p50") <= at("p99") && at("p99") <= at("max"), "{report}");
             let buckets = kind["buckets"].as_array().expect("buckets");
             assert_eq!(buckets.iter().map(count).sum::<u64>(), count(kind), "{report}");
-            let ends = |bucket: &Value| (bucket["from_us"].as_u64().expect("a time"), bucket["to_us"].as_u64().expect("a time"));
-            assert!(buckets.windows(2).all(|pair| ends(&pair[0]).1 == ends(&pair[1]).0), "{report}");
-            assert!(buckets.iter().any(|bucket| ends(bucket).0 <= at("p50") && at("p50") < ends(bucket).1), "{report}");
+            let ends = |bucket: &Value| {
+                (
+                    bucket["from_us"].as_u64().expect("a time"),
+                    bucket["to_us"].as_u64().expect("a time"),
+                )
+            };
+            assert!(
+                buckets.windows(2).all(|pair| ends(&pair[0]).1 == ends(&pair[1]).0),
+                "{report}"
+            );
+            assert!(
+                buckets
+                    .iter()
+                    .any(|bucket| ends(bucket).0 <= at("p50") && at("p50") < ends(bucket).1),
+                "{report}"
+            );
         }
         if workload == "e" {
-            assert!(found["scan"]["entries"].as_u64().expect("a count") > count(&found["scan"]), "{report}");
+            assert!(
+                found["scan"]["entries"].as_u64().expect("a count") > count(&found["scan"]),
+                "{report}"
+            );
         }
         if workload == "f" {
             assert!(found["read-modify-write"]["retries"].is_u64(), "{report}");
@@ -67,10 +91,19 @@ fn every_workload_does_what_it_says_and_leaves_nothing() {
 #[test]
 fn writers_of_one_record_begin_again_and_are_counted() {
     let (server, _dir) = server();
-    let said = expect_exit(&server.client(&["bench", "--operations", "500", "--records", "1", "--workload", "f", "-o", "json"], b""), 0);
+    let said = expect_exit(
+        &server.client(
+            &["bench", "--operations", "500", "--records", "1", "--workload", "f", "-o", "json"],
+            b"",
+        ),
+        0,
+    );
     let report: Value = serde_json::from_str(&said).expect("JSON");
     let kind = &report["kinds"]["read-modify-write"];
-    assert!(kind["retries"].as_u64().expect("a count") > 0, "16 connections never met at one record: {report}");
+    assert!(
+        kind["retries"].as_u64().expect("a count") > 0,
+        "16 connections never met at one record: {report}"
+    );
     server.stop();
 }
 
@@ -78,8 +111,15 @@ fn writers_of_one_record_begin_again_and_are_counted() {
 fn an_open_loop_keeps_its_rate() {
     let (server, _dir) = server();
     let report = bench(&server, &["--workload", "c", "--rate", "4000", "--distribution", "latest"]);
-    assert_eq!((&report["loop"], &report["rate"], &report["operations"]), (&"open".into(), &4000.into(), &2000.into()), "{report}");
-    assert!(report["seconds"].as_f64().expect("a time") >= 0.499, "2,000 operations at 4,000/s took less than half a second: {report}");
+    assert_eq!(
+        (&report["loop"], &report["rate"], &report["operations"]),
+        (&"open".into(), &4000.into(), &2000.into()),
+        "{report}"
+    );
+    assert!(
+        report["seconds"].as_f64().expect("a time") >= 0.499,
+        "2,000 operations at 4,000/s took less than half a second: {report}"
+    );
     server.stop();
 }
 
@@ -126,15 +166,32 @@ fn kept_records_are_used_again_and_replaced_only_when_asked() {
 #[test]
 fn ctrl_c_ends_the_run_with_a_report_and_deletes_the_records() {
     let (server, _dir) = server();
-    let mut command = kvstore(&["bench", "--seconds", "3600", "--records", "500", "-o", "json", "--workload", "e"]);
+    let mut command = kvstore(&[
+        "bench",
+        "--seconds",
+        "3600",
+        "--records",
+        "500",
+        "-o",
+        "json",
+        "--workload",
+        "e",
+    ]);
     command.env("KVSTORE_URL", &server.url).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.spawn().expect("the command starts");
     // More than were loaded: the run has begun to insert.
     eventually("inserts", || keys(&server).lines().count() > 500);
-    kill_process(Pid::from_raw(i32::try_from(child.id()).expect("a pid")).expect("a pid"), Signal::INT).expect("it is there");
+    kill_process(
+        Pid::from_raw(i32::try_from(child.id()).expect("a pid")).expect("a pid"),
+        Signal::INT,
+    )
+    .expect("it is there");
     let said = expect_exit(&child.wait_with_output().expect("an end"), 130);
     let report: Value = serde_json::from_str(&said).expect("JSON");
-    assert!(report["interrupted"] == true && report["operations"].as_u64().expect("a count") > 0, "{report}");
+    assert!(
+        report["interrupted"] == true && report["operations"].as_u64().expect("a count") > 0,
+        "{report}"
+    );
     assert_eq!(keys(&server), "");
     server.stop();
 }
@@ -142,13 +199,25 @@ fn ctrl_c_ends_the_run_with_a_report_and_deletes_the_records() {
 #[test]
 fn a_person_gets_a_table_and_is_told_what_a_closed_loop_hides() {
     let (server, _dir) = server();
-    let said = expect_exit(&server.client(&["bench", "--operations", "200", "--records", "50"], b""), 0);
+    let said =
+        expect_exit(&server.client(&["bench", "--operations", "200", "--records", "50"], b""), 0);
     // A pipe gets the histograms too, one for each operation.
-    for part in ["workload A on http://", "P99.9", "loaded 50 records", "hides queueing", "latency of read:\n", "latency of update:\n", "█"]
-    {
+    for part in [
+        "workload A on http://",
+        "P99.9",
+        "loaded 50 records",
+        "hides queueing",
+        "latency of read:\n",
+        "latency of update:\n",
+        "█",
+    ] {
         assert!(said.contains(part), "{part:?} is not in {said}");
     }
-    let said = expect_exit(&server.client(&["bench", "--operations", "200", "--records", "50", "--rate", "10000"], b""), 0);
+    let said = expect_exit(
+        &server
+            .client(&["bench", "--operations", "200", "--records", "50", "--rate", "10000"], b""),
+        0,
+    );
     assert!(said.contains("open loop") && !said.contains("hides"), "{said}");
     server.stop();
 }

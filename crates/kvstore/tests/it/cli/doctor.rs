@@ -18,13 +18,19 @@ fn doctor(data: &Path, arguments: &[&str]) -> Output {
 
 /// A port that was free a moment ago.
 fn free_port() -> String {
-    std::net::TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("an address").to_string()
+    std::net::TcpListener::bind("127.0.0.1:0")
+        .expect("a free port")
+        .local_addr()
+        .expect("an address")
+        .to_string()
 }
 
 /// The level, the detail and the advice of one check.
 fn of(output: &Output, code: i32, check: &str) -> (String, String, String) {
     let document: Value = serde_json::from_str(&expect_exit(output, code)).expect("JSON");
-    let field = |found: &Value, name: &str| found.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let field = |found: &Value, name: &str| {
+        found.get(name).and_then(Value::as_str).unwrap_or_default().to_owned()
+    };
     let checks = document.get("checks").and_then(Value::as_array).expect("a list").iter();
     let found = checks.filter(|found| field(found, "check") == check).collect::<Vec<_>>();
     assert_eq!(found.len(), 1, "{check} in {document}");
@@ -37,7 +43,18 @@ fn a_machine_that_is_well_has_no_problem_and_nothing_is_left_on_it() {
     let dir = TempDir::new().expect("a directory");
     let output = doctor(&dir.path().join("data"), &["--listen", &free_port()]);
     let said = expect_exit(&output, 0);
-    for check in ["settings", "port", "access", "data", "space", "filesystem", "sync", "files", "memory", "clock"] {
+    for check in [
+        "settings",
+        "port",
+        "access",
+        "data",
+        "space",
+        "filesystem",
+        "sync",
+        "files",
+        "memory",
+        "clock",
+    ] {
         let line = said.lines().find(|line| line.split_whitespace().nth(1) == Some(check));
         assert!(line.is_some_and(|line| !line.starts_with("PROBLEM")), "{check} in {said}");
     }
@@ -49,20 +66,32 @@ fn a_machine_that_is_well_has_no_problem_and_nothing_is_left_on_it() {
 fn a_server_that_runs_is_found_and_is_no_problem() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN", "a-token-that-is-long-enough")]);
+    let server =
+        Server::start_with(&data, &[], &[("KVSTORE_TOKEN", "a-token-that-is-long-enough")]);
     let address = server.url.trim_start_matches("http://");
     let output = doctor(&data, &["--listen", address, "-o", "json"]);
     let pid = server.pid().as_raw_nonzero().to_string();
     let (level, detail, _) = of(&output, 0, "port");
-    assert!(level == "ok" && detail.contains("a kvstore that is well") && detail.contains(&pid), "{detail}");
+    assert!(
+        level == "ok" && detail.contains("a kvstore that is well") && detail.contains(&pid),
+        "{detail}"
+    );
     let (level, detail, _) = of(&output, 0, "data");
-    assert!(level == "ok" && detail.contains("in use by process") && detail.contains(&pid), "{detail}");
+    assert!(
+        level == "ok" && detail.contains("in use by process") && detail.contains(&pid),
+        "{detail}"
+    );
 
     // At another address the same directory could not be served.
-    let (level, detail, advice) = of(&doctor(&data, &["--listen", &free_port(), "-o", "json"]), 1, "data");
-    assert!(level == "problem" && detail.contains(&pid) && advice.contains("stop it"), "{detail}: {advice}");
+    let (level, detail, advice) =
+        of(&doctor(&data, &["--listen", &free_port(), "-o", "json"]), 1, "data");
+    assert!(
+        level == "problem" && detail.contains(&pid) && advice.contains("stop it"),
+        "{detail}: {advice}"
+    );
     server.stop();
-    let (level, detail, _) = of(&doctor(&data, &["--listen", &free_port(), "-o", "json"]), 0, "data");
+    let (level, detail, _) =
+        of(&doctor(&data, &["--listen", &free_port(), "-o", "json"]), 0, "data");
     assert!(level == "ok" && detail.contains("holds the store"), "{detail}");
 }
 
@@ -76,11 +105,23 @@ fn a_port_of_another_program_is_a_problem() {
         let (mut stream, _) = listener.accept().expect("a connection");
         std::io::Write::write_all(&mut stream, b"220 mail.example ESMTP\r\n").expect("sent");
     });
-    let (level, detail, advice) = of(&doctor(&dir.path().join("data"), &["--listen", &address, "-o", "json"]), 1, "port");
-    assert!(level == "problem" && detail.contains(&std::process::id().to_string()) && advice.contains("--listen"), "{detail}: {advice}");
+    let (level, detail, advice) =
+        of(&doctor(&dir.path().join("data"), &["--listen", &address, "-o", "json"]), 1, "port");
+    assert!(
+        level == "problem"
+            && detail.contains(&std::process::id().to_string())
+            && advice.contains("--listen"),
+        "{detail}: {advice}"
+    );
     answering.join().expect("it was asked");
-    let (level, detail, _) =
-        of(&doctor(&dir.path().join("data"), &["--listen", "192.0.2.1:8000", "--token", "0123456789abcdef", "-o", "json"]), 1, "port");
+    let (level, detail, _) = of(
+        &doctor(
+            &dir.path().join("data"),
+            &["--listen", "192.0.2.1:8000", "--token", "0123456789abcdef", "-o", "json"],
+        ),
+        1,
+        "port",
+    );
     assert!(level == "problem" && detail.contains("192.0.2.1"), "{detail}");
 }
 
@@ -93,7 +134,10 @@ fn a_directory_that_can_not_be_used_is_a_problem_with_advice() {
     fs::create_dir(&foreign).expect("a directory");
     fs::write(foreign.join("thesis.tex"), "words").expect("a file");
     let (_, detail, advice) = look(&foreign);
-    assert!(detail.contains("not a kvstore data directory") && advice.contains("directory of its own"), "{detail}: {advice}");
+    assert!(
+        detail.contains("not a kvstore data directory") && advice.contains("directory of its own"),
+        "{detail}: {advice}"
+    );
     fs::write(foreign.join("IDENTITY"), "kvstore format 9\nid 00\n").expect("a file");
     let (_, detail, _) = look(&foreign);
     assert!(detail.contains("format 9"), "{detail}");
@@ -113,21 +157,44 @@ fn memory_files_and_the_token_are_held_against_the_settings() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let port = free_port();
-    let (level, detail, advice) = of(&doctor(&data, &["--listen", &port, "--memory-mb", "100000000", "-o", "json"]), 1, "memory");
+    let (level, detail, advice) = of(
+        &doctor(&data, &["--listen", &port, "--memory-mb", "100000000", "-o", "json"]),
+        1,
+        "memory",
+    );
     assert!(level == "problem" && advice.contains("--memory-mb"), "{detail}: {advice}");
-    let (level, detail, _) = of(&doctor(&data, &["--listen", &port, "--max-connections", "100000000", "-o", "json"]), 0, "files");
+    let (level, detail, _) = of(
+        &doctor(&data, &["--listen", &port, "--max-connections", "100000000", "-o", "json"]),
+        0,
+        "files",
+    );
     assert_eq!(level, "warning", "{detail}");
-    let (level, _, advice) = of(&doctor(&data, &["--listen", "0.0.0.0:0", "--insecure-no-auth", "-o", "json"]), 0, "access");
+    let (level, _, advice) = of(
+        &doctor(&data, &["--listen", "0.0.0.0:0", "--insecure-no-auth", "-o", "json"]),
+        0,
+        "access",
+    );
     assert!(level == "warning" && advice.contains("KVSTORE_TOKEN"), "{advice}");
-    let (level, detail, _) = of(&doctor(&data, &["--listen", &port, "--token", "short", "-o", "json"]), 0, "access");
-    assert!(level == "warning" && detail.contains("can be guessed") && !detail.contains("short"), "{detail}");
+    let (level, detail, _) =
+        of(&doctor(&data, &["--listen", &port, "--token", "short", "-o", "json"]), 0, "access");
+    assert!(
+        level == "warning" && detail.contains("can be guessed") && !detail.contains("short"),
+        "{detail}"
+    );
 }
 
 #[test]
 fn settings_that_serve_would_refuse_are_a_problem() {
     let dir = TempDir::new().expect("a directory");
-    let (level, detail, advice) = of(&doctor(&dir.path().join("data"), &["--listen", "0.0.0.0:0", "-o", "json"]), 1, "settings");
-    assert!(level == "problem" && detail.contains("KVSTORE_TOKEN") && advice.contains("kvstore config"), "{detail}: {advice}");
+    let (level, detail, advice) = of(
+        &doctor(&dir.path().join("data"), &["--listen", "0.0.0.0:0", "-o", "json"]),
+        1,
+        "settings",
+    );
+    assert!(
+        level == "problem" && detail.contains("KVSTORE_TOKEN") && advice.contains("kvstore config"),
+        "{detail}: {advice}"
+    );
     let mut command = kvstore(&["doctor", "--listen", &free_port()]);
     command.current_dir(dir.path()).env("KVSTORE_MEMRY_MB", "100");
     let said = expect_exit(&run(command, b""), 0);
@@ -139,7 +206,12 @@ fn a_small_disk_in_memory_is_both_said() {
     let dir = TempDir::new().expect("a directory");
     let disk = dir.path().join("disk");
     fs::create_dir(&disk).expect("a directory");
-    let line = format!("'{}' doctor --data-dir {}/data --listen {} -o json", env!("CARGO_BIN_EXE_kvstore"), disk.display(), free_port());
+    let line = format!(
+        "'{}' doctor --data-dir {}/data --listen {} -o json",
+        env!("CARGO_BIN_EXE_kvstore"),
+        disk.display(),
+        free_port()
+    );
     let output = run(on_a_small_disk(&disk, &line, ""), b"");
     let (level, detail, _) = of(&output, 1, "space");
     assert!(level == "problem" && detail.contains("puts are refused"), "{detail}");
@@ -153,5 +225,10 @@ fn a_small_disk_in_memory_is_both_said() {
 fn a_directory_in_proc_can_not_be_made() {
     let output = doctor(Path::new("/proc/kvstore/data"), &["--listen", &free_port(), "-o", "json"]);
     let (level, detail, advice) = of(&output, 1, "data");
-    assert!(level == "problem" && detail.contains("can't be made in /proc") && advice.contains("--data-dir"), "{detail}: {advice}");
+    assert!(
+        level == "problem"
+            && detail.contains("can't be made in /proc")
+            && advice.contains("--data-dir"),
+        "{detail}: {advice}"
+    );
 }

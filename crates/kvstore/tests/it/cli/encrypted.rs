@@ -17,7 +17,10 @@ use crate::support::running::{Server, expect_exit, kvstore, run, text};
 /// A certificate for this name as `openssl req -x509` makes it: signed by itself, an authority's, and without alternative names.
 fn self_signed(folder: &Path, name: &str) -> Issued {
     let mut command = Command::new("openssl");
-    command.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "key.pem", "-out", "cert.pem", "-days", "30", "-subj"]);
+    command.args([
+        "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "key.pem", "-out", "cert.pem",
+        "-days", "30", "-subj",
+    ]);
     command.arg(format!("/CN={name}")).current_dir(folder);
     expect_exit(&run(command, b""), 0);
     let read = |name: &str| std::fs::read_to_string(folder.join(name)).expect("a file");
@@ -31,7 +34,9 @@ fn a_certificate_that_a_server_signed_itself_is_trusted_by_its_file() {
     let server = Server::start(&dir.path().join("data"), &[]);
     let proxy = Nginx::start(&server.url, &self_signed(dir.path(), "localhost")).expect("nginx");
     let (file, url) = (dir.path().join("cert.pem").display().to_string(), proxy.url());
-    let client = |url: &str, arguments: &[&str]| run(kvstore(&[arguments, &["--url", url, "--ca-file", &file]].concat()), b"");
+    let client = |url: &str, arguments: &[&str]| {
+        run(kvstore(&[arguments, &["--url", url, "--ca-file", &file]].concat()), b"")
+    };
     expect_exit(&client(&url, &["put", "k", "v"]), 0);
     let refused = client(&url.replace("localhost", "127.0.0.1"), &["get", "k"]);
     expect_exit(&refused, 7);
@@ -50,15 +55,29 @@ fn a_redis_is_trusted_by_the_certificates_of_ca_file() {
     let (authority, port) = (Authority::new().expect("an authority"), free_port().expect("a port"));
     let issued = dir.path().join("issued");
     std::fs::create_dir(&issued).expect("a folder");
-    authority.issue(&["127.0.0.1"]).and_then(|certificate| certificate.write_to(&issued)).expect("files");
+    authority
+        .issue(&["127.0.0.1"])
+        .and_then(|certificate| certificate.write_to(&issued))
+        .expect("files");
     self_signed(dir.path(), "127.0.0.1");
     for (certificate, key, trusted) in [
         (dir.path().join("cert.pem"), dir.path().join("key.pem"), dir.path().join("cert.pem")),
         (issued.join("server.crt"), issued.join("server.key"), authority.file()),
     ] {
-        let [certificate, key, trusted] = [certificate, key, trusted].map(|path| path.display().to_string());
-        let tls = ["--tls-port", &port.to_string(), "--tls-cert-file", &certificate, "--tls-key-file", &key, "--tls-auth-clients", "no"];
-        let _redis = Redis::start(&[&tls[..], &["--tls-ca-cert-file", &certificate]].concat()).expect("Redis starts");
+        let [certificate, key, trusted] =
+            [certificate, key, trusted].map(|path| path.display().to_string());
+        let tls = [
+            "--tls-port",
+            &port.to_string(),
+            "--tls-cert-file",
+            &certificate,
+            "--tls-key-file",
+            &key,
+            "--tls-auth-clients",
+            "no",
+        ];
+        let _redis = Redis::start(&[&tls[..], &["--tls-ca-cert-file", &certificate]].concat())
+            .expect("Redis starts");
         let url = format!("rediss://127.0.0.1:{port}");
         let refused = server.client(&["import", "--from-redis", &url], b"");
         expect_exit(&refused, 2);
@@ -93,7 +112,9 @@ fn connect(mut client: TcpStream, heads: &mpsc::Sender<String>) -> io::Result<()
     let server = TcpStream::connect(target.replace("kv.test", "localhost"))?;
     client.write_all(b"HTTP/1.1 200 Connected\r\n\r\n")?;
     let (mut to_server, mut from_server) = (server.try_clone()?, server);
-    let answers = thread::spawn(move || io::copy(&mut from_server, &mut client).and_then(|_| client.shutdown(Shutdown::Both)));
+    let answers = thread::spawn(move || {
+        io::copy(&mut from_server, &mut client).and_then(|_| client.shutdown(Shutdown::Both))
+    });
     io::copy(&mut reader, &mut to_server)?;
     to_server.shutdown(Shutdown::Write)?;
     answers.join().unwrap_or(Ok(()))
@@ -103,28 +124,45 @@ fn connect(mut client: TcpStream, heads: &mpsc::Sender<String>) -> io::Result<()
 #[test]
 fn the_proxy_of_the_environment_is_used_as_curl_uses_it() {
     let dir = TempDir::new().expect("a folder");
-    let server = Server::start(&dir.path().join("data"), &["--allowed-hosts", "kv.test,localhost,127.0.0.1"]);
+    let server = Server::start(
+        &dir.path().join("data"),
+        &["--allowed-hosts", "kv.test,localhost,127.0.0.1"],
+    );
     let authority = Authority::new().expect("an authority");
-    let nginx = Nginx::start(&server.url, &authority.issue(&["localhost", "kv.test"]).expect("a certificate")).expect("nginx");
+    let nginx = Nginx::start(
+        &server.url,
+        &authority.issue(&["localhost", "kv.test"]).expect("a certificate"),
+    )
+    .expect("nginx");
     let (proxy, asked) = connecting_proxy();
     let put = |url: &str, environment: &[(&str, &str)]| {
         let mut command = kvstore(&["put", "k", "v", "--token", "secret", "--url", url]);
         command.env("KVSTORE_CA_FILE", authority.file()).envs(environment.iter().copied());
         run(command, b"")
     };
-    let (url, with_scheme) = (nginx.url().replace("localhost", "kv.test"), format!("http://ann:pass@{proxy}"));
-    for environment in [[("HTTPS_PROXY", &*proxy), ("NO_PROXY", "other")], [("https_proxy", &*with_scheme), ("HTTPS_PROXY", "wrong:1")]] {
+    let (url, with_scheme) =
+        (nginx.url().replace("localhost", "kv.test"), format!("http://ann:pass@{proxy}"));
+    for environment in [
+        [("HTTPS_PROXY", &*proxy), ("NO_PROXY", "other")],
+        [("https_proxy", &*with_scheme), ("HTTPS_PROXY", "wrong:1")],
+    ] {
         expect_exit(&put(&url, &environment), 0);
         let head = asked.try_recv().expect("the proxy was asked").to_lowercase();
         assert!(head.starts_with("connect kv.test:") && !head.contains("secret"), "{head}");
-        assert_eq!(head.contains("proxy-authorization: basic "), environment[0].1.contains("pass"), "{head}");
+        assert_eq!(
+            head.contains("proxy-authorization: basic "),
+            environment[0].1.contains("pass"),
+            "{head}"
+        );
     }
     for url in [&nginx.url(), &server.url] {
         expect_exit(&put(url, &[("HTTPS_PROXY", &*proxy)]), 0);
         assert!(asked.try_recv().is_err(), "the proxy was asked for {url}, which is on loopback");
     }
     // A put without a value ends before it connects, and after it has chosen its proxy.
-    for (no_proxy, part) in [("other", "socks5:// is not spoken"), ("kv.test", "no value"), ("*", "no value")] {
+    for (no_proxy, part) in
+        [("other", "socks5:// is not spoken"), ("kv.test", "no value"), ("*", "no value")]
+    {
         let mut command = kvstore(&["put", "k", "--url", &url]);
         command.env("HTTPS_PROXY", format!("socks5://{proxy}")).env("no_proxy", no_proxy);
         let said = text(&run(command, b"").stderr);
@@ -134,7 +172,10 @@ fn the_proxy_of_the_environment_is_used_as_curl_uses_it() {
     let refused = put(&url, &[("https_proxy", &format!("http://ann:pass@{nothing}"))]);
     expect_exit(&refused, 7);
     let said = text(&refused.stderr);
-    assert!(said.contains(&format!("the proxy {nothing} did not connect")) && !said.contains("pass"), "{said}");
+    assert!(
+        said.contains(&format!("the proxy {nothing} did not connect")) && !said.contains("pass"),
+        "{said}"
+    );
     server.stop();
 }
 
@@ -143,7 +184,8 @@ fn the_client_speaks_https_to_whom_it_is_told_to_trust() {
     let dir = TempDir::new().expect("a folder");
     let server = Server::start(&dir.path().join("data"), &[]);
     let authority = Authority::new().expect("an authority");
-    let proxy = Nginx::start(&server.url, &authority.issue(&["localhost"]).expect("a certificate")).expect("nginx");
+    let proxy = Nginx::start(&server.url, &authority.issue(&["localhost"]).expect("a certificate"))
+        .expect("nginx");
     let ca_file = authority.file().display().to_string();
     let client = |url: &str, ca_file: &str, arguments: &[&str]| {
         let mut command = kvstore(arguments);
@@ -153,13 +195,17 @@ fn the_client_speaks_https_to_whom_it_is_told_to_trust() {
     let url = proxy.url();
     expect_exit(&client(&url, &ca_file, &["put", "a key/with é", "sent in secret"]), 0);
     assert_eq!(expect_exit(&client(&url, &ca_file, &["get", "a key/with é"]), 0), "sent in secret");
-    assert_eq!(expect_exit(&client(&url, &ca_file, &["list", "a key"]), 0), "a key/with é\tsent in secret\n");
+    assert_eq!(
+        expect_exit(&client(&url, &ca_file, &["list", "a key"]), 0),
+        "a key/with é\tsent in secret\n"
+    );
     let copy = dir.path().join("copy").display().to_string();
     expect_exit(&client(&url, &ca_file, &["backup", &copy]), 0);
 
     let others = Authority::new().expect("another authority");
     let others_file = others.file().display().to_string();
-    let (by_address, plain) = (url.replace("localhost", "127.0.0.1"), server.url.replace("http", "https"));
+    let (by_address, plain) =
+        (url.replace("localhost", "127.0.0.1"), server.url.replace("http", "https"));
     for (url, ca_file, exit, advice) in [
         (&url, &others_file, 7, "give the authority's certificate as --ca-file"),
         (&by_address, &ca_file, 7, "for another name"),
@@ -168,7 +214,11 @@ fn the_client_speaks_https_to_whom_it_is_told_to_trust() {
     ] {
         let refused = client(url, ca_file, &["get", "a"]);
         expect_exit(&refused, exit);
-        assert!(text(&refused.stderr).contains(advice), "{url} with {ca_file} said {}", text(&refused.stderr));
+        assert!(
+            text(&refused.stderr).contains(advice),
+            "{url} with {ca_file} said {}",
+            text(&refused.stderr)
+        );
     }
     server.stop();
 }

@@ -14,7 +14,11 @@ use crate::{
 #[track_caller]
 fn documents(output: &Output, code: i32) -> Vec<Value> {
     let said = expect_exit(output, code);
-    said.lines().map(|line| serde_json::from_str(line).map_err(|error| format!("{line}: {error}")).expect("JSON")).collect()
+    said.lines()
+        .map(|line| {
+            serde_json::from_str(line).map_err(|error| format!("{line}: {error}")).expect("JSON")
+        })
+        .collect()
 }
 
 /// The last line of stderr.
@@ -40,25 +44,47 @@ fn long_verbs_end_with_a_document_and_tell_their_progress() {
     assert_eq!(documents(&output, 0), std::slice::from_ref(&counts));
     let mut tried = counts;
     tried["dry_run"] = true.into();
-    assert_eq!(documents(&server.client(&["import", "-", "--dry-run", "-o", "json"], lines), 2), [tried]);
+    assert_eq!(
+        documents(&server.client(&["import", "-", "--dry-run", "-o", "json"], lines), 2),
+        [tried]
+    );
 
     let output = server.client(&[&["backup", &copy], &how[..]].concat(), b"");
     let document = documents(&output, 0).remove(0);
-    assert_eq!((&document["revision"], &document["directory"]), (&13.into(), &copy.clone().into()), "{document}");
-    assert!(document["files"].as_u64() > Some(3) && document["bytes"].as_u64() > Some(12 << 20), "{document}");
+    assert_eq!(
+        (&document["revision"], &document["directory"]),
+        (&13.into(), &copy.clone().into()),
+        "{document}"
+    );
+    assert!(
+        document["files"].as_u64() > Some(3) && document["bytes"].as_u64() > Some(12 << 20),
+        "{document}"
+    );
     let (bytes, end) = (document["bytes"].clone(), told(&output, 0));
-    assert_eq!((&end["event"], &end["bytes"], &end["bytes_total"]), (&"end".into(), &bytes, &bytes), "{end}");
+    assert_eq!(
+        (&end["event"], &end["bytes"], &end["bytes_total"]),
+        (&"end".into(), &bytes, &bytes),
+        "{end}"
+    );
     assert!(end.get("entries").is_none(), "a backup has none: {end}");
 
-    let output = server.client(&[&["restore", &copy, "--data-dir", &restored], &how[..]].concat(), b"");
+    let output =
+        server.client(&[&["restore", &copy, "--data-dir", &restored], &how[..]].concat(), b"");
     let document = documents(&output, 0).remove(0);
     assert_eq!((&document["revision"], &document["bytes"]), (&13.into(), &bytes), "{document}");
-    assert!(document["identity"].is_string() && document["identity"] != document["made_from"], "{document}");
+    assert!(
+        document["identity"].is_string() && document["identity"] != document["made_from"],
+        "{document}"
+    );
     assert_eq!(told(&output, 0)["bytes"], bytes);
 
     let output = server.client(&[&["check", &copy], &how[..]].concat(), b"");
     let document = documents(&output, 0).remove(0);
-    assert_eq!((&document["sound"], &document["findings"], &document["revision"]), (&true.into(), &0.into(), &13.into()), "{document}");
+    assert_eq!(
+        (&document["sound"], &document["findings"], &document["revision"]),
+        (&true.into(), &0.into(), &13.into()),
+        "{document}"
+    );
     let end = told(&output, 0);
     assert_eq!((&end["event"], end["records"].is_u64()), (&"end".into(), true), "{end}");
 
@@ -66,8 +92,15 @@ fn long_verbs_end_with_a_document_and_tell_their_progress() {
     let output = server.client(&["check", &copy, "-o", "json"], b"");
     let found = documents(&output, 4);
     assert_eq!(found.len(), 2, "{found:?}");
-    assert!(found[0]["finding"]["what"].as_str().is_some_and(|what| what.contains("is missing")), "{found:?}");
-    assert_eq!((&found[1]["sound"], &found[1]["findings"]), (&false.into(), &1.into()), "{found:?}");
+    assert!(
+        found[0]["finding"]["what"].as_str().is_some_and(|what| what.contains("is missing")),
+        "{found:?}"
+    );
+    assert_eq!(
+        (&found[1]["sound"], &found[1]["findings"]),
+        (&false.into(), &1.into()),
+        "{found:?}"
+    );
     server.stop();
 }
 
@@ -78,23 +111,53 @@ fn an_error_is_json_where_the_answer_would_be() {
     let server = Server::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     let json = |arguments: &[&str], code| {
-        told(&server.client(&[arguments, &["-o", "json"]].concat(), b"{\"key\":\"k\",\"value\":\"01234567890\"}\n"), code)
+        told(
+            &server.client(
+                &[arguments, &["-o", "json"]].concat(),
+                b"{\"key\":\"k\",\"value\":\"01234567890\"}\n",
+            ),
+            code,
+        )
     };
 
     let error = json(&["put", "k", "w", "--if-absent"], 8);
-    assert_eq!((&error["status"], &error["kind"], &error["exit"]), (&412.into(), &"precondition-failed".into(), &8.into()), "{error}");
-    assert!(error["title"].is_string() && error["detail"].as_str().is_some_and(|text| text.contains("read the key again")), "{error}");
-    let error = told(&run(kvstore(&["put", "k", "v", "-o", "json", "--url", "http://127.0.0.1:1"]), b""), 7);
-    assert_eq!((&error["status"], &error["kind"]), (&Value::Null, &"unreachable".into()), "{error}");
+    assert_eq!(
+        (&error["status"], &error["kind"], &error["exit"]),
+        (&412.into(), &"precondition-failed".into(), &8.into()),
+        "{error}"
+    );
+    assert!(
+        error["title"].is_string()
+            && error["detail"].as_str().is_some_and(|text| text.contains("read the key again")),
+        "{error}"
+    );
+    let error = told(
+        &run(kvstore(&["put", "k", "v", "-o", "json", "--url", "http://127.0.0.1:1"]), b""),
+        7,
+    );
+    assert_eq!(
+        (&error["status"], &error["kind"]),
+        (&Value::Null, &"unreachable".into()),
+        "{error}"
+    );
     for arguments in [&["get", "nobody"][..], &["delete", "nobody"]] {
         let error = json(arguments, 1);
-        assert_eq!((&error["status"], &error["kind"]), (&404.into(), &"key-not-found".into()), "{error}");
+        assert_eq!(
+            (&error["status"], &error["kind"]),
+            (&404.into(), &"key-not-found".into()),
+            "{error}"
+        );
     }
     assert_eq!(told(&server.client(&["get", "nobody", "--json"], b""), 1)["kind"], "key-not-found");
     // What was said on the way does not hide what it was.
     let error = json(&["import", "-"], 2);
     assert_eq!(error["status"], 413, "{error}");
-    assert!(error["detail"].as_str().is_some_and(|text| text.contains("line 1: ") && text.contains("the import stopped")), "{error}");
+    assert!(
+        error["detail"]
+            .as_str()
+            .is_some_and(|text| text.contains("line 1: ") && text.contains("the import stopped")),
+        "{error}"
+    );
     let nowhere = dir.path().join("nowhere").display().to_string();
     let error = json(&["restore", &nowhere, "--data-dir", &nowhere], 3);
     assert_eq!((&error["kind"], &error["exit"]), (&"directory".into(), &3.into()), "{error}");

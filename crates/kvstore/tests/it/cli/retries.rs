@@ -19,23 +19,37 @@ use crate::support::running::{Server, expect_exit, kvstore, run, text};
 fn a_token_with_a_rate_slows_commands_down_and_ends_none() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--token", "first"]);
-    let created = server.client(&["token", "create", "slow", "--rights", "read,write", "--rate", "2", "--token", "first"], b"");
+    let created = server.client(
+        &["token", "create", "slow", "--rights", "read,write", "--rate", "2", "--token", "first"],
+        b"",
+    );
     let token = expect_exit(&created, 0);
     let ask = |arguments: &[&str], stdin: &[u8]| {
         let mut command = kvstore(arguments);
-        command.env_remove("KVSTORE_RETRIES").env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", token.trim());
+        command
+            .env_remove("KVSTORE_RETRIES")
+            .env("KVSTORE_URL", &server.url)
+            .env("KVSTORE_TOKEN", token.trim());
         run(command, stdin)
     };
-    let lines: String = (0..5_000).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":\"v\"}}\n")).collect();
+    let lines: String =
+        (0..5_000).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":\"v\"}}\n")).collect();
     let imported = ask(&["import", "-"], lines.as_bytes());
     assert_eq!(expect_exit(&imported, 0), "5000 entries stored\n");
-    assert!(text(&imported.stderr).lines().count() <= 1, "the limit is reported once: {}", text(&imported.stderr));
+    assert!(
+        text(&imported.stderr).lines().count() <= 1,
+        "the limit is reported once: {}",
+        text(&imported.stderr)
+    );
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| expect_exit(&ask(&["put", "a", "v"], b""), 0));
         }
     });
-    assert!(expect_exit(&ask(&["get", "a", "--json"], b""), 0).contains("\"version\": 4,"), "each was applied once");
+    assert!(
+        expect_exit(&ask(&["get", "a", "--json"], b""), 0).contains("\"version\": 4,"),
+        "each was applied once"
+    );
     assert_eq!(expect_exit(&ask(&["export", "--prefix", "k"], b""), 0), lines);
     server.stop();
 }
@@ -45,11 +59,17 @@ fn the_rust_client_outlives_a_restart_and_its_watch_repeats_nothing() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
-    let (client, listen) = (Client::new(&server.url, None).expect("a client"), server.url.replace("http://", ""));
+    let (client, listen) =
+        (Client::new(&server.url, None).expect("a client"), server.url.replace("http://", ""));
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let put = |name: &'static str| {
         let client = client.clone();
-        async move { client.put(&Key::new(name).expect("a key"), Bytes::new(), &PutOptions::default()).await.expect("it is stored") }
+        async move {
+            client
+                .put(&Key::new(name).expect("a key"), Bytes::new(), &PutOptions::default())
+                .await
+                .expect("it is stored")
+        }
     };
     let mut changes = client.changes(None, true, None).from_beginning();
     runtime.block_on(put("before"));
@@ -57,9 +77,13 @@ fn the_rust_client_outlives_a_restart_and_its_watch_repeats_nothing() {
     server.stop();
     // Longer than the few repeats that a server gets which was never there.
     let mut next = Box::pin(changes.next());
-    runtime.block_on(async { tokio::time::timeout(Duration::from_secs(1), &mut next).await }).expect_err("the watch waits");
+    runtime
+        .block_on(async { tokio::time::timeout(Duration::from_secs(1), &mut next).await })
+        .expect_err("the watch waits");
     let writing = runtime.spawn(put("during"));
-    runtime.block_on(async { tokio::time::timeout(Duration::from_secs(2), &mut next).await }).expect_err("the watch waits");
+    runtime
+        .block_on(async { tokio::time::timeout(Duration::from_secs(2), &mut next).await })
+        .expect_err("the watch waits");
     let mut command = kvstore(&["serve", "--listen", &listen, "--data-dir"]);
     command.arg(&data);
     let server = Server::start_command(command);
@@ -68,7 +92,10 @@ fn the_rust_client_outlives_a_restart_and_its_watch_repeats_nothing() {
     while seen.is_empty() {
         seen = runtime.block_on(changes.next()).expect("the watch goes on");
     }
-    assert!(matches!(&seen[..], [kvstore_client::Change::Put(entry)] if entry.key.as_str() == "during"), "{seen:?}");
+    assert!(
+        matches!(&seen[..], [kvstore_client::Change::Put(entry)] if entry.key.as_str() == "during"),
+        "{seen:?}"
+    );
     server.stop();
 }
 
@@ -79,13 +106,21 @@ fn a_watch_waits_as_long_as_a_proxy_asks_though_a_call_has_less_time() {
     let answers = std::thread::spawn(move || {
         ["429 Too Many Requests\r\nRetry-After: 2", "404 Not Found"].map(|head| {
             let (mut stream, _) = listener.accept().expect("a connection");
-            BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).for_each(drop);
+            BufReader::new(&stream)
+                .lines()
+                .map_while(Result::ok)
+                .take_while(|line| !line.is_empty())
+                .for_each(drop);
             let asked = Instant::now();
-            write!(stream, "HTTP/1.1 {head}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").expect("an answer");
+            write!(stream, "HTTP/1.1 {head}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+                .expect("an answer");
             asked
         })
     });
-    let output = kvstore(&["watch", "--url", &url, "--timeout", "2"]).stdin(Stdio::null()).output().expect("it ends");
+    let output = kvstore(&["watch", "--url", &url, "--timeout", "2"])
+        .stdin(Stdio::null())
+        .output()
+        .expect("it ends");
     assert!(text(&output.stderr).contains("(HTTP 429); trying again"), "{output:?}");
     let [first, second] = answers.join().expect("both were asked for");
     assert!(second - first >= Duration::from_secs(2), "it came back after {:?}", second - first);

@@ -23,12 +23,25 @@ fn a_batch_is_stored_as_a_whole_or_not_at_all() {
     let said = expect_exit(&server.client(&["batch", file.to_str().expect("UTF-8")], b""), 0);
     assert_eq!(said, "2 items done at revision 1\n");
     let lines = "{\"key\":\"a\",\"value\":\"2\",\"if_match\":1}\n{\"key\":\"c\",\"value\":\"3\",\"if_none_match\":\"*\"}\n";
-    let answer = json(&expect_exit(&server.client(&["batch", "-o", "json", "--idempotency-key", "once"], lines.as_bytes()), 0));
+    let answer = json(&expect_exit(
+        &server.client(&["batch", "-o", "json", "--idempotency-key", "once"], lines.as_bytes()),
+        0,
+    ));
     assert_eq!((&answer["count"], &answer["replayed"]), (&2.into(), &false.into()), "{answer}");
-    let again = json(&expect_exit(&server.client(&["batch", "-o", "json", "--idempotency-key", "once"], lines.as_bytes()), 0));
-    assert_eq!((&again["revision"], &again["replayed"]), (&answer["revision"], &true.into()), "{again}");
+    let again = json(&expect_exit(
+        &server.client(&["batch", "-o", "json", "--idempotency-key", "once"], lines.as_bytes()),
+        0,
+    ));
+    assert_eq!(
+        (&again["revision"], &again["replayed"]),
+        (&answer["revision"], &true.into()),
+        "{again}"
+    );
 
-    let refused = server.client(&["batch"], b"{\"key\":\"new\",\"value\":\"1\"}\n{\"key\":\"a\",\"value\":\"9\",\"if_match\":1}\n");
+    let refused = server.client(
+        &["batch"],
+        b"{\"key\":\"new\",\"value\":\"1\"}\n{\"key\":\"a\",\"value\":\"9\",\"if_match\":1}\n",
+    );
     expect_exit(&refused, 8);
     assert!(text(&refused.stderr).contains("/items/1"), "{}", text(&refused.stderr));
     expect_exit(&server.client(&["get", "new"], b""), 1);
@@ -54,10 +67,12 @@ fn writes_of_one_key_take_conditions_and_idempotency_keys() {
     let (server, dir) = server();
     let put = |arguments: &[&str]| server.client(&[&["put", "k", "v"], arguments].concat(), b"");
     expect_exit(&put(&["--if-match", "*"]), 8);
-    let first = json(&expect_exit(&put(&["--if-absent", "--idempotency-key", "once", "-o", "json"]), 0));
+    let first =
+        json(&expect_exit(&put(&["--if-absent", "--idempotency-key", "once", "-o", "json"]), 0));
     assert_eq!((&first["key"], &first["version"]), (&"k".into(), &1.into()), "{first}");
     assert!(first.get("value").is_none(), "the value is not said back: {first}");
-    let again = json(&expect_exit(&put(&["--if-absent", "--idempotency-key", "once", "-o", "json"]), 0));
+    let again =
+        json(&expect_exit(&put(&["--if-absent", "--idempotency-key", "once", "-o", "json"]), 0));
     assert_eq!(first, again);
     expect_exit(&put(&["--if-match", "*"]), 0);
     let refused = put(&["--if-match", &first["revision"].to_string()]);
@@ -70,12 +85,24 @@ fn writes_of_one_key_take_conditions_and_idempotency_keys() {
     expect_exit(&server.client(&["get", "k", "--file", file.to_str().expect("UTF-8")], b""), 0);
     assert_eq!(std::fs::read(&file).expect("the file"), b"v");
     assert_eq!(expect_exit(&server.client(&["get", "k", "-o", "raw"], b""), 0), "v");
-    assert_eq!(json(&expect_exit(&server.client(&["get", "k", "-o", "json"], b""), 0))["version"], 2);
+    assert_eq!(
+        json(&expect_exit(&server.client(&["get", "k", "-o", "json"], b""), 0))["version"],
+        2
+    );
     expect_exit(&server.client(&["delete", "k", "--if-match", "1"], b""), 8);
-    let gone = json(&expect_exit(&server.client(&["delete", "k", "--if-match", "*", "--idempotency-key", "d", "-o", "json"], b""), 0));
+    let gone = json(&expect_exit(
+        &server.client(
+            &["delete", "k", "--if-match", "*", "--idempotency-key", "d", "-o", "json"],
+            b"",
+        ),
+        0,
+    ));
     assert_eq!(gone["deleted"], true);
     // The same request again is answered as the first was.
-    expect_exit(&server.client(&["delete", "k", "--if-match", "*", "--idempotency-key", "d"], b""), 0);
+    expect_exit(
+        &server.client(&["delete", "k", "--if-match", "*", "--idempotency-key", "d"], b""),
+        0,
+    );
     expect_exit(&server.client(&["delete", "k"], b""), 1);
     server.stop();
 }
@@ -83,7 +110,11 @@ fn writes_of_one_key_take_conditions_and_idempotency_keys() {
 #[test]
 fn the_version_names_the_formats() {
     let said = expect_exit(&run(kvstore(&["version"]), b""), 0);
-    assert!(said.starts_with(concat!("kvstore ", env!("CARGO_PKG_VERSION"), "\n")) && said.contains("data directory format 2"), "{said}");
+    assert!(
+        said.starts_with(concat!("kvstore ", env!("CARGO_PKG_VERSION"), "\n"))
+            && said.contains("data directory format 2"),
+        "{said}"
+    );
     let document = json(&expect_exit(&run(kvstore(&["version", "-o", "json"]), b""), 0));
     assert_eq!(
         (&document["version"], &document["formats"]["data_directory"]),
@@ -96,22 +127,40 @@ fn the_version_names_the_formats() {
 fn completions_and_manual_pages_know_every_verb() {
     let dir = TempDir::new().expect("a directory");
     let help = expect_exit(&run(kvstore(&["--help"]), b""), 0);
-    let commands = help.lines().skip_while(|line| !line.starts_with("Commands:")).skip(1).take_while(|line| line.starts_with("  "));
-    let verbs: Vec<_> = commands.filter_map(|line| line.split_whitespace().next()).filter(|verb| *verb != "help").collect();
+    let commands = help
+        .lines()
+        .skip_while(|line| !line.starts_with("Commands:"))
+        .skip(1)
+        .take_while(|line| line.starts_with("  "));
+    let verbs: Vec<_> = commands
+        .filter_map(|line| line.split_whitespace().next())
+        .filter(|verb| *verb != "help")
+        .collect();
     assert!(verbs.len() >= 11, "{help}");
     for shell in ["bash", "zsh", "fish"] {
         let script = expect_exit(&run(kvstore(&["completions", shell]), b""), 0);
-        assert!(verbs.iter().all(|verb| script.contains(verb)), "{shell} does not know all of {verbs:?}");
+        assert!(
+            verbs.iter().all(|verb| script.contains(verb)),
+            "{shell} does not know all of {verbs:?}"
+        );
     }
-    let checked = run(std::process::Command::new("bash"), &run(kvstore(&["completions", "bash"]), b"").stdout);
+    let checked = run(
+        std::process::Command::new("bash"),
+        &run(kvstore(&["completions", "bash"]), b"").stdout,
+    );
     assert_eq!(text(&checked.stderr), "", "bash takes the completions");
     let pages = dir.path().join("man/man1");
     expect_exit(&run(kvstore(&["man", pages.to_str().expect("UTF-8")]), b""), 0);
-    let page = |name: &str| std::fs::read_to_string(pages.join(format!("{name}.1"))).expect("a page for each verb");
+    let page = |name: &str| {
+        std::fs::read_to_string(pages.join(format!("{name}.1"))).expect("a page for each verb")
+    };
     let main = page("kvstore");
     for verb in verbs {
         assert!(main.contains(&format!("kvstore\\-{verb}(1)")), "{verb} is not in {main}");
-        let (page, help) = (page(&format!("kvstore-{verb}")), expect_exit(&run(kvstore(&[verb, "--help"]), b""), 0));
+        let (page, help) = (
+            page(&format!("kvstore-{verb}")),
+            expect_exit(&run(kvstore(&[verb, "--help"]), b""), 0),
+        );
         for part in [
             ".SH NAME",
             ".SH SYNOPSIS",
@@ -144,9 +193,16 @@ fn a_manual_page_names_variables_exit_codes_and_examples() {
     }
     assert!(!get.contains("\\-\\-json"), "{get}");
     let serve = page("kvstore-serve.1");
-    assert!(serve.contains("\\fBKVSTORE_LISTEN\\fR") && serve.contains(".SH NOTES\nSettings: "), "{serve}");
+    assert!(
+        serve.contains("\\fBKVSTORE_LISTEN\\fR") && serve.contains(".SH NOTES\nSettings: "),
+        "{serve}"
+    );
     assert!(serve.contains("\\fB6\\fR\nthe listen address is unavailable"), "{serve}");
-    assert!(page("kvstore-man.1").contains(".SH EXAMPLES\n\\fBkvstore man "), "{}", page("kvstore-man.1"));
+    assert!(
+        page("kvstore-man.1").contains(".SH EXAMPLES\n\\fBkvstore man "),
+        "{}",
+        page("kvstore-man.1")
+    );
 }
 
 /// Of many conditions some did not hold, and no word said which.
@@ -165,7 +221,11 @@ fn a_batch_names_the_conditions_that_did_not_hold() {
     let output = server.client(&["batch", "-o", "json"], items);
     expect_exit(&output, 8);
     let errors = json(&text(&output.stderr))["errors"].clone();
-    assert_eq!((&errors[0]["pointer"], &errors[1]["pointer"]), (&"/items/0".into(), &"/items/2".into()), "{errors}");
+    assert_eq!(
+        (&errors[0]["pointer"], &errors[1]["pointer"]),
+        (&"/items/0".into(), &"/items/2".into()),
+        "{errors}"
+    );
     let output = server.client(&["batch"], br#"{"key": "k", "value": "v", "ttl": 0}"#);
     expect_exit(&output, 2);
     assert_eq!(text(&output.stderr).matches("\"k\": ").count(), 1, "{}", text(&output.stderr));
@@ -177,7 +237,8 @@ fn a_batch_names_the_conditions_that_did_not_hold() {
 fn a_batch_is_read_in_each_encoding_that_windows_writes() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    let text = "\u{feff}{\"key\": \"é\", \"value\": \"1\"}\r\n{\"key\": \"b\", \"value\": \"2\"}\r\n";
+    let text =
+        "\u{feff}{\"key\": \"é\", \"value\": \"1\"}\r\n{\"key\": \"b\", \"value\": \"2\"}\r\n";
     let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for input in [text.as_bytes(), &utf_16] {
         assert!(expect_exit(&server.client(&["batch"], input), 0).starts_with("2 items done"));

@@ -13,7 +13,9 @@ fn clients_are_generated_from_the_document_type_check_and_work() {
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/generated-clients");
     let mut command = Command::new(example.join("run.sh"));
     // The generators are installed once.
-    command.arg(Path::new(env!("CARGO_TARGET_TMPDIR")).join("generated-clients")).env("KVSTORE_URL", &server.url);
+    command
+        .arg(Path::new(env!("CARGO_TARGET_TMPDIR")).join("generated-clients"))
+        .env("KVSTORE_URL", &server.url);
     let said = expect_exit(&run(command, b""), 0);
     let told = std::fs::read_to_string(example.join("README.md")).expect("its README");
     assert!(told.contains(&said), "README.md shows something else than this: {said}");

@@ -1,6 +1,10 @@
 //! The clients for JavaScript and Python: their tests, and the cases that the Rust client shares with them.
 
-#![expect(clippy::indexing_slicing, clippy::panic, reason = "a test may fail loudly, in its helpers too")]
+#![expect(
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "a test may fail loudly, in its helpers too"
+)]
 
 use std::{
     fs::File,
@@ -11,7 +15,9 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use kvstore_client::{BatchItem, Client, ClientError, DeleteOptions, Entry, PageQuery, PatchOptions, PutOptions};
+use kvstore_client::{
+    BatchItem, Client, ClientError, DeleteOptions, Entry, PageQuery, PatchOptions, PutOptions,
+};
 use kvstore_testkit::free_port;
 use kvstore_types::{Condition, Edit, Expiry, Key, MediaType, Revision, Ttl};
 use serde_json::{Map, Value, json};
@@ -24,7 +30,11 @@ use crate::support::{
 
 /// Of `clients/`: the folder of a client, or a file.
 pub(crate) fn folder(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../clients").join(name).canonicalize().expect("a client")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../clients")
+        .join(name)
+        .canonicalize()
+        .expect("a client")
 }
 
 /// A virtual environment with what the Python client and its tests need. It is made once.
@@ -82,7 +92,10 @@ fn the_python_client_and_its_examples_pass_lints_and_type_checks() {
         ruff format --no-cache --config pyproject.toml --check kvstore_client tests ../../examples/python/*.py
         mypy --cache-dir "$0/mypy" kvstore_client ../../examples/python/service.py"#;
     let mut command = Command::new("bash");
-    command.args(["-ec", &format!("PATH=$0/bin:$PATH\n{checks} >&2")]).arg(&environment).current_dir(folder("python"));
+    command
+        .args(["-ec", &format!("PATH=$0/bin:$PATH\n{checks} >&2")])
+        .arg(&environment)
+        .current_dir(folder("python"));
     expect_exit(&run(command, b""), 0);
 }
 
@@ -93,7 +106,10 @@ fn a_page_of_another_origin_uses_the_client_as_it_lies_there() {
     let origin = format!("http://127.0.0.1:{port}");
     let server = Server::start(&dir.path().join("data"), &["--cors-origins", &origin]);
     let mut files = Command::new("python3");
-    files.args(["-m", "http.server", "--bind", "127.0.0.1", &port.to_string()]).current_dir(folder("js")).stderr(Stdio::null());
+    files
+        .args(["-m", "http.server", "--bind", "127.0.0.1", &port.to_string()])
+        .current_dir(folder("js"))
+        .stderr(Stdio::null());
     let _files = Program::start(files);
     eventually("the files are served", || TcpStream::connect(("127.0.0.1", port)).is_ok());
 
@@ -171,21 +187,35 @@ fn key(value: &Value) -> Result<Key, ClientError> {
 }
 
 fn ttl(seconds: &Value) -> Result<Option<Ttl>, ClientError> {
-    seconds.as_u64().map(Ttl::from_seconds).transpose().map_err(|error| ClientError::BadAnswer(error.to_string()))
+    seconds
+        .as_u64()
+        .map(Ttl::from_seconds)
+        .transpose()
+        .map_err(|error| ClientError::BadAnswer(error.to_string()))
 }
 
 fn stored(value: &Value) -> (Bytes, Option<MediaType>) {
     match value {
         Value::String(text) => (text.clone().into(), None),
-        Value::Object(bytes) if bytes.contains_key("$bytes") => (STANDARD.decode(text(&bytes["$bytes"])).expect("base64").into(), None),
-        document => (document.to_string().into(), Some(MediaType::new(MediaType::JSON).expect("a media type"))),
+        Value::Object(bytes) if bytes.contains_key("$bytes") => {
+            (STANDARD.decode(text(&bytes["$bytes"])).expect("base64").into(), None)
+        }
+        document => (
+            document.to_string().into(),
+            Some(MediaType::new(MediaType::JSON).expect("a media type")),
+        ),
     }
 }
 
 fn condition(options: &Value, revisions: &Map<String, Value>) -> Option<Condition> {
-    let revision = options["ifRevision"]["$revision"].as_str().map(|name| Revision(revisions[name].as_u64().expect("a revision")));
+    let revision = options["ifRevision"]["$revision"]
+        .as_str()
+        .map(|name| Revision(revisions[name].as_u64().expect("a revision")));
     let absent = options["ifAbsent"].as_bool().map(|_| Condition::Absent);
-    revision.map(Condition::Revision).or(absent).or_else(|| options["ifPresent"].as_bool().map(|_| Condition::Present))
+    revision
+        .map(Condition::Revision)
+        .or(absent)
+        .or_else(|| options["ifPresent"].as_bool().map(|_| Condition::Present))
 }
 
 /// An entry as cases have it.
@@ -202,15 +232,26 @@ fn shown(entry: &Entry) -> Value {
     })
 }
 
-async fn call(client: &Client, step: &Value, revisions: &Map<String, Value>) -> Result<Value, ClientError> {
+async fn call(
+    client: &Client,
+    step: &Value,
+    revisions: &Map<String, Value>,
+) -> Result<Value, ClientError> {
     let (argument, options) = (&step["args"][0], &step["options"]);
     let condition = |options| condition(options, revisions);
     Ok(match text(&step["call"]) {
         "get" => client.get(&key(argument)?).await?.as_ref().map_or(Value::Null, shown),
         "put" => {
             let (value, implied) = stored(&step["args"][1]);
-            let media_type = options["contentType"].as_str().map(|name| MediaType::new(name).expect("a media type")).or(implied);
-            let expiry = if options["ttl"] == "keep" { Expiry::Keep } else { Expiry::Set(ttl(&options["ttl"])?) };
+            let media_type = options["contentType"]
+                .as_str()
+                .map(|name| MediaType::new(name).expect("a media type"))
+                .or(implied);
+            let expiry = if options["ttl"] == "keep" {
+                Expiry::Keep
+            } else {
+                Expiry::Set(ttl(&options["ttl"])?)
+            };
             let options = PutOptions {
                 ttl: if let Expiry::Set(ttl) = expiry { ttl } else { None },
                 keeps_expiry: expiry == Expiry::Keep,
@@ -221,11 +262,23 @@ async fn call(client: &Client, step: &Value, revisions: &Map<String, Value>) -> 
             let entry = client.put(&key(argument)?, value.clone(), &options).await?.entry;
             shown(&Entry { value: Some(value), ..entry })
         }
-        "delete" => client.delete(&key(argument)?, &DeleteOptions { condition: condition(options), idempotency: None }).await?.into(),
+        "delete" => client
+            .delete(
+                &key(argument)?,
+                &DeleteOptions { condition: condition(options), idempotency: None },
+            )
+            .await?
+            .into(),
         "increment" | "merge" | "touch" => patch(client, step, condition(options)).await?,
         "getMany" => {
-            let keys: Vec<_> = argument.as_array().expect("keys").iter().map(key).collect::<Result<_, _>>()?;
-            client.read_many(&keys).await?.iter().map(|entry| entry.as_ref().map_or(Value::Null, shown)).collect()
+            let keys: Vec<_> =
+                argument.as_array().expect("keys").iter().map(key).collect::<Result<_, _>>()?;
+            client
+                .read_many(&keys)
+                .await?
+                .iter()
+                .map(|entry| entry.as_ref().map_or(Value::Null, shown))
+                .collect()
         }
         "batch" => {
             let items = argument.as_array().expect("items").iter().map(|item| {
@@ -243,10 +296,16 @@ async fn call(client: &Client, step: &Value, revisions: &Map<String, Value>) -> 
     })
 }
 
-async fn patch(client: &Client, step: &Value, condition: Option<Condition>) -> Result<Value, ClientError> {
+async fn patch(
+    client: &Client,
+    step: &Value,
+    condition: Option<Condition>,
+) -> Result<Value, ClientError> {
     let (by, options) = (&step["args"][1], &step["options"]);
     let edit = match (text(&step["call"]), ttl(&options["initialTtl"])?) {
-        ("increment", Some(initial_ttl)) => Edit::IncrementFor { by: by.as_i64().unwrap_or(1), initial_ttl },
+        ("increment", Some(initial_ttl)) => {
+            Edit::IncrementFor { by: by.as_i64().unwrap_or(1), initial_ttl }
+        }
         ("increment", None) => Edit::Increment(by.as_i64().unwrap_or(1)),
         ("merge", _) => Edit::Merge(by.to_string()),
         (_, _) => Edit::Keep,
@@ -256,7 +315,15 @@ async fn patch(client: &Client, step: &Value, condition: Option<Condition>) -> R
         (_, Some(ttl)) => Expiry::Set(Some(ttl)),
         (_, None) => Expiry::Keep,
     };
-    match client.patch(&key(&step["args"][0])?, &edit, expiry, &PatchOptions { condition, idempotency: None }).await {
+    match client
+        .patch(
+            &key(&step["args"][0])?,
+            &edit,
+            expiry,
+            &PatchOptions { condition, idempotency: None },
+        )
+        .await
+    {
         Err(error) if error.status() == Some(404) => Ok(Value::Null),
         answer => Ok(shown(&answer?.entry)),
     }
@@ -264,7 +331,9 @@ async fn patch(client: &Client, step: &Value, condition: Option<Condition>) -> R
 
 async fn list(client: &Client, options: &Value) -> Result<Value, ClientError> {
     let at = |name: &str| options.get(name).map(key).transpose();
-    let limit = options["limit"].as_u64().map_or(usize::MAX, |limit| usize::try_from(limit).expect("a limit"));
+    let limit = options["limit"]
+        .as_u64()
+        .map_or(usize::MAX, |limit| usize::try_from(limit).expect("a limit"));
     let mut pages = client.pages(&PageQuery {
         prefix: options["prefix"].as_str().map(str::to_owned),
         contains: options["contains"].as_str().map(str::to_owned),
@@ -298,7 +367,9 @@ fn assert_matches(found: &Value, expected: &Value, at: &str) {
         }
         Value::Array(items) => {
             assert_eq!(found.as_array().map(Vec::len), Some(items.len()), "{at}: {found}");
-            items.iter().enumerate().for_each(|(index, item)| assert_matches(&found[index], item, &format!("{at}, {index}")));
+            items.iter().enumerate().for_each(|(index, item)| {
+                assert_matches(&found[index], item, &format!("{at}, {index}"))
+            });
         }
         _ => assert_eq!(found, expected, "{at}"),
     }
@@ -306,7 +377,11 @@ fn assert_matches(found: &Value, expected: &Value, at: &str) {
 
 #[track_caller]
 fn assert_fails(error: &ClientError, expected: &Value, at: &str) {
-    assert_eq!(matches!(error, ClientError::ConditionFailed { .. }), expected["error"] == "ConditionFailed", "{at}: {error}");
+    assert_eq!(
+        matches!(error, ClientError::ConditionFailed { .. }),
+        expected["error"] == "ConditionFailed",
+        "{at}: {error}"
+    );
     if let (Some(status), Some(known)) = (expected["status"].as_u64(), error.status()) {
         assert_eq!(u64::from(known), status, "{at}: {error}");
     }

@@ -20,8 +20,13 @@ const TOKEN: &str = "a-token-of-20-letters";
 /// A script in a folder, whose `bin/` comes first on the PATH, with the server in its environment.
 fn shell(place: &Path, server: &Server, script: &str) -> Command {
     let mut command = Command::new("bash");
-    command.args(["-eo", "pipefail", "-c", &format!("PATH=$PWD/bin:$PATH\n{script}")]).current_dir(place);
-    command.env("KVSTORE", env!("CARGO_BIN_EXE_kvstore")).env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", TOKEN);
+    command
+        .args(["-eo", "pipefail", "-c", &format!("PATH=$PWD/bin:$PATH\n{script}")])
+        .current_dir(place);
+    command
+        .env("KVSTORE", env!("CARGO_BIN_EXE_kvstore"))
+        .env("KVSTORE_URL", &server.url)
+        .env("KVSTORE_TOKEN", TOKEN);
     command.env("CLIENTS", folder(".")).env("NEXT_TELEMETRY_DISABLED", "1");
     command
 }
@@ -60,7 +65,10 @@ fn the_packages_hold_licence_and_readme_load_quickly_and_work_outside_the_checko
         PYTHONPATH=python "$PYTHON" -c 'from os import environ as e; from kvstore_client import KvStore
 print(KvStore(e["KVSTORE_URL"], token=e["KVSTORE_TOKEN"]).get("k").value)'"#;
     assert_eq!(said(uses), "4\n");
-    let bytes: usize = said("gzip -n <node_modules/@kvstore/client/dist/kvstore.js | wc -c").trim().parse().expect("a number");
+    let bytes: usize = said("gzip -n <node_modules/@kvstore/client/dist/kvstore.js | wc -c")
+        .trim()
+        .parse()
+        .expect("a number");
     assert!(bytes <= PAGE_BYTES_MAX, "a page loads {bytes} bytes");
     server.stop();
 }
@@ -82,9 +90,13 @@ fn the_javascript_client_type_checks_and_a_built_page_of_next_js_shows_the_value
         node --test --test-name-pattern 'through a proxy' client/test/outages.test.js"#,
     );
 
-    said(r#""$KVSTORE" put motto 'of the build'; node node_modules/next/dist/bin/next build >&2; "$KVSTORE" put motto 'of the start'"#);
+    said(
+        r#""$KVSTORE" put motto 'of the build'; node node_modules/next/dist/bin/next build >&2; "$KVSTORE" put motto 'of the start'"#,
+    );
     let port = free_port().expect("a port");
-    let start = format!("exec node node_modules/next/dist/bin/next start --hostname 127.0.0.1 --port {port} >/dev/null");
+    let start = format!(
+        "exec node node_modules/next/dist/bin/next start --hostname 127.0.0.1 --port {port} >/dev/null"
+    );
     let _next = Program::start(shell(&place, &server, &start));
     eventually("Next.js listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
     let url = format!("http://127.0.0.1:{port}");
@@ -94,10 +106,16 @@ fn the_javascript_client_type_checks_and_a_built_page_of_next_js_shows_the_value
 
     let browser = Browser::start();
     browser.open(&format!("{url}/relative"));
-    browser.wait("the answer to a client without a token", "document.body.innerText === 'unauthorized'");
+    browser.wait(
+        "the answer to a client without a token",
+        "document.body.innerText === 'unauthorized'",
+    );
     browser.open(&url);
     browser.wait("the value of now", "document.querySelector('h1').innerText === 'of now'");
-    browser.wait("hydration", "Object.keys(document.forms[0]).some((name) => name.startsWith('__react'))");
+    browser.wait(
+        "hydration",
+        "Object.keys(document.forms[0]).some((name) => name.startsWith('__react'))",
+    );
     browser.type_in("[name=name]", "ada");
     browser.click("#enter");
     browser.type_in("[name=title]", "from the page");
@@ -108,7 +126,9 @@ fn the_javascript_client_type_checks_and_a_built_page_of_next_js_shows_the_value
     );
     browser.click("#add");
     browser.wait("the picture", "document.querySelector('li img')?.naturalWidth === 7");
-    said(r#""$KVSTORE" put todo/bob/1 '{"title": "from elsewhere", "done": false}' --content-type application/json"#);
+    said(
+        r#""$KVSTORE" put todo/bob/1 '{"title": "from elsewhere", "done": false}' --content-type application/json"#,
+    );
     browser.click("li input");
     let shown = "[...document.querySelectorAll('li')].map((item) => [item.innerText.trim(), item.querySelector('input').checked]).join()";
     browser.wait("both changes", &format!("{shown} === 'from the page,true,from elsewhere,false'"));

@@ -28,7 +28,9 @@ fn read_on(server: &Server, cursor: &mut String, seen: &mut HashMap<String, u32>
     let Some(page) = page(server, &format!("cursor={cursor}")) else { return };
     page.get("next_cursor").and_then(Value::as_str).expect("it is always there").clone_into(cursor);
     for change in page.get("changes").and_then(Value::as_array).expect("a list") {
-        *seen.entry(change.get("key").and_then(Value::as_str).expect("a key").to_owned()).or_default() += 1;
+        *seen
+            .entry(change.get("key").and_then(Value::as_str).expect("a key").to_owned())
+            .or_default() += 1;
     }
 }
 
@@ -40,7 +42,11 @@ fn a_listener_that_goes_from_node_to_node_misses_nothing_when_leaders_are_killed
     let mut cursor = String::new();
     eventually("there is a cursor", || {
         let begin = page(&running[0], "");
-        cursor = begin.as_ref().and_then(|page| page["next_cursor"].as_str()).unwrap_or_default().to_owned();
+        cursor = begin
+            .as_ref()
+            .and_then(|page| page["next_cursor"].as_str())
+            .unwrap_or_default()
+            .to_owned();
         begin.is_some()
     });
     let mut seen: HashMap<String, u32> = HashMap::new();

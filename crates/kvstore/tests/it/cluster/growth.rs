@@ -33,10 +33,18 @@ fn wait_until(moment: Instant) {
 /// A loopback address that leads to another one. All bytes towards it share one rate.
 fn slow_link_to(node: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let (address, free_at) = (listener.local_addr().expect("an address").to_string(), Arc::new(Mutex::new(Instant::now())));
+    let (address, free_at) = (
+        listener.local_addr().expect("an address").to_string(),
+        Arc::new(Mutex::new(Instant::now())),
+    );
     std::thread::spawn(move || {
-        for (near, far) in listener.incoming().flatten().filter_map(|near| Some((near, TcpStream::connect(&node).ok()?))) {
-            let (back_from, back_to) = (far.try_clone().expect("a handle"), near.try_clone().expect("a handle"));
+        for (near, far) in listener
+            .incoming()
+            .flatten()
+            .filter_map(|near| Some((near, TcpStream::connect(&node).ok()?)))
+        {
+            let (back_from, back_to) =
+                (far.try_clone().expect("a handle"), near.try_clone().expect("a handle"));
             let free_at = Arc::clone(&free_at);
             std::thread::spawn(move || carry(near, far, Some(&free_at)));
             std::thread::spawn(move || carry(back_from, back_to, None));
@@ -45,13 +53,18 @@ fn slow_link_to(node: String) -> String {
     address
 }
 
-fn carry(mut from: TcpStream, mut to: TcpStream, free_at: Option<&Mutex<Instant>>) -> io::Result<()> {
+fn carry(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    free_at: Option<&Mutex<Instant>>,
+) -> io::Result<()> {
     to.set_nodelay(true)?;
     let mut piece = vec![0; 256 << 10];
     while let Ok(read @ 1..) = from.read(&mut piece) {
         if let Some(free_at) = free_at {
             let mut free_at = free_at.lock().expect("no panic");
-            *free_at = Instant::now().max(*free_at) + Duration::from_secs(read as u64) / LINK_BYTES_PER_SECOND;
+            *free_at = Instant::now().max(*free_at)
+                + Duration::from_secs(read as u64) / LINK_BYTES_PER_SECOND;
             let arrival = *free_at;
             drop(free_at);
             wait_until(arrival);
@@ -65,14 +78,24 @@ fn carry(mut from: TcpStream, mut to: TcpStream, free_at: Option<&Mutex<Instant>
 #[ignore = "it takes minutes"]
 fn one_node_with_two_gigabytes_becomes_three_under_writes() {
     let (nodes, mut noise) = (Nodes::new(3), vec![0; 1_000_000]);
-    std::fs::File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut noise)).expect("random bytes");
+    std::fs::File::open("/dev/urandom")
+        .and_then(|mut random| random.read_exact(&mut noise))
+        .expect("random bytes");
     let single = Server::start(&nodes.data(0), &[]);
     for number in 0..DATA_MB {
-        eventually("a value is stored", || put(single.url.trim_start_matches("http://"), &format!("cold-{number}"), &noise, GROWTH_MAX));
+        eventually("a value is stored", || {
+            put(
+                single.url.trim_start_matches("http://"),
+                &format!("cold-{number}"),
+                &noise,
+                GROWTH_MAX,
+            )
+        });
     }
     single.stop();
     nodes.offline("init", 0, 0);
-    let all = [nodes.address(0), slow_link_to(nodes.address(1)), slow_link_to(nodes.address(2))].join(",");
+    let all = [nodes.address(0), slow_link_to(nodes.address(1)), slow_link_to(nodes.address(2))]
+        .join(",");
     let start = |node| {
         let mut command = nodes.command(node, &[]);
         command.env("REPLICA_NODES", &all);
@@ -81,12 +104,15 @@ fn one_node_with_two_gigabytes_becomes_three_under_writes() {
     let first = start(0);
     eventually("the first node serves", || put(&nodes.address(0), "first", b"1", PAUSE_MAX));
     let (others, began) = ([start(1), start(2)], Instant::now());
-    let (mut grown, mut last_write, mut longest_pause, mut log_peak, mut written) = (None, began, Duration::ZERO, 0, 0);
+    let (mut grown, mut last_write, mut longest_pause, mut log_peak, mut written) =
+        (None, began, Duration::ZERO, 0, 0);
     // The writes go on for a while after the new nodes have a voice.
     for turn in (0..).take_while(|_| began.elapsed() < GROWTH_MAX) {
         wait_until(began + Duration::from_secs(turn) / WRITES_PER_SECOND);
-        if put(&nodes.address(0), &format!("hot-{}", turn % 100), &noise[..WRITE_BYTES], PAUSE_MAX) {
-            (longest_pause, last_write, written) = (longest_pause.max(last_write.elapsed()), Instant::now(), written + WRITE_BYTES);
+        if put(&nodes.address(0), &format!("hot-{}", turn % 100), &noise[..WRITE_BYTES], PAUSE_MAX)
+        {
+            (longest_pause, last_write, written) =
+                (longest_pause.max(last_write.elapsed()), Instant::now(), written + WRITE_BYTES);
         }
         if turn % 20 == 0 {
             log_peak = log_mib(&nodes.data(0)).max(log_peak);
@@ -97,13 +123,18 @@ fn one_node_with_two_gigabytes_becomes_three_under_writes() {
             break;
         }
     }
-    let (pause, copies) = (longest_pause.max(last_write.elapsed()), first.said().matches("another node gets a copy").count());
+    let (pause, copies) = (
+        longest_pause.max(last_write.elapsed()),
+        first.said().matches("another node gets a copy").count(),
+    );
     let rate = written as f64 / 1e6 / began.elapsed().as_secs_f64();
     println!(
         "three voices after {grown:.0?}; {copies} copies; {rate:.1} MB/s of writes, longest pause {pause:.1?}; log at most {log_peak} MiB"
     );
     assert!(grown.is_some() && pause < PAUSE_MAX && copies == 2, "{}", first.said());
     for node in &others {
-        eventually("a new node has the last value", || node.client(&["get", &format!("cold-{}", DATA_MB - 1)], b"").stdout == noise);
+        eventually("a new node has the last value", || {
+            node.client(&["get", &format!("cold-{}", DATA_MB - 1)], b"").stdout == noise
+        });
     }
 }

@@ -10,13 +10,17 @@ fn members(server: &Server) -> Vec<[String; 3]> {
     let listed = server.client(&["cluster", "status"], b"");
     let lines = text(&listed.stdout);
     let fields = |line: &str| line.split('\t').map(str::to_owned).collect::<Vec<_>>();
-    let mut members: Vec<_> = lines.lines().filter_map(|line| fields(line).first_chunk().cloned()).collect();
+    let mut members: Vec<_> =
+        lines.lines().filter_map(|line| fields(line).first_chunk().cloned()).collect();
     members.sort_by(|one: &[String; 3], other| one[1].cmp(&other[1]));
     members
 }
 
 fn id_of(server: &Server, address: &str) -> String {
-    let [id, ..] = members(server).into_iter().find(|[_, url, _]| url.ends_with(address)).expect("a node with this address");
+    let [id, ..] = members(server)
+        .into_iter()
+        .find(|[_, url, _]| url.ends_with(address))
+        .expect("a node with this address");
     id
 }
 
@@ -35,7 +39,13 @@ fn has_all_with_a_voice(server: &Server, count: usize) -> bool {
 fn a_store_with_data_becomes_a_cluster_and_outlives_its_first_node() {
     let nodes = Nodes::new(4);
     let alone = Server::start(&nodes.data(0), &[]);
-    expect_exit(&alone.client(&["import", "-"], b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"b\",\"value\":[2]}\n"), 0);
+    expect_exit(
+        &alone.client(
+            &["import", "-"],
+            b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"b\",\"value\":[2]}\n",
+        ),
+        0,
+    );
     let before = export(&alone);
     alone.stop();
 
@@ -65,7 +75,9 @@ fn a_store_with_data_becomes_a_cluster_and_outlives_its_first_node() {
     let lost = id_of(&second, &nodes.address(0));
     drop(first);
     let fourth = nodes.start(3, &[1, 2, 3]);
-    eventually("another node leads", || members(&second).iter().any(|[id, _, role]| role == "leader" && *id != lost));
+    eventually("another node leads", || {
+        members(&second).iter().any(|[id, _, role]| role == "leader" && *id != lost)
+    });
     expect_exit(&second.client(&["cluster", "replace", &lost, &nodes.address(3)], b""), 0);
     expect_exit(&fourth.client(&["put", "c", "3"], b""), 0);
     assert!(has_all_with_a_voice(&fourth, 3), "{:?}", members(&fourth));
@@ -88,17 +100,24 @@ fn a_store_with_data_becomes_a_cluster_and_outlives_its_first_node() {
         expect_exit(&refused, 2);
         assert!(text(&refused.stderr).contains(reason), "{}", text(&refused.stderr));
     }
-    let leader = members(&third).into_iter().find(|[_, _, role]| role == "leader").expect("a leader");
+    let leader =
+        members(&third).into_iter().find(|[_, _, role]| role == "leader").expect("a leader");
     expect_exit(&third.client(&["cluster", "remove", &leader[0]], b""), 0);
-    let rest = [(&second, 1), (&third, 2), (&fourth, 3)].into_iter().find(|(_, node)| !leader[1].ends_with(&nodes.address(*node)));
-    eventually("two nodes are left", || has_all_with_a_voice(rest.expect("a node that stays").0, 2));
+    let rest = [(&second, 1), (&third, 2), (&fourth, 3)]
+        .into_iter()
+        .find(|(_, node)| !leader[1].ends_with(&nodes.address(*node)));
+    eventually("two nodes are left", || {
+        has_all_with_a_voice(rest.expect("a node that stays").0, 2)
+    });
 }
 
 #[test]
 fn one_node_of_three_goes_on_as_a_new_cluster() {
     let nodes = Nodes::new(3);
     let running: Vec<_> = (0..3).map(|node| nodes.start(node, &[0, 1, 2])).collect();
-    eventually("the cluster is made", || running[0].client(&["put", "a", "1"], b"").status.success());
+    eventually("the cluster is made", || {
+        running[0].client(&["put", "a", "1"], b"").status.success()
+    });
     let before = export(&running[2]);
     assert!(nodes.offline("recover", 2, 3).contains("in use"));
     drop(running);
@@ -128,9 +147,15 @@ fn a_node_of_a_cluster_makes_its_scheduled_backups() {
     let (nodes, backups) = (Nodes::new(3), tempfile::TempDir::new().expect("a directory"));
     Server::start(&nodes.data(0), &[]).stop();
     nodes.offline("init", 0, 0);
-    let node = nodes.start_with(0, &[0, 1, 2], &["--backup-dir", backups.path().to_str().expect("UTF-8")]);
+    let node =
+        nodes.start_with(0, &[0, 1, 2], &["--backup-dir", backups.path().to_str().expect("UTF-8")]);
     node.wait_for("a backup was made and found sound");
-    let copy = std::fs::read_dir(backups.path()).expect("readable").next().expect("a backup").expect("readable").path();
+    let copy = std::fs::read_dir(backups.path())
+        .expect("readable")
+        .next()
+        .expect("a backup")
+        .expect("readable")
+        .path();
     expect_exit(&run(kvstore(&["check", copy.to_str().expect("UTF-8")]), b""), 0);
     node.stop();
 }

@@ -22,7 +22,9 @@ const ALL: [usize; 3] = [0, 1, 2];
 
 /// Returns the heading and the text of each procedure in a part of the page.
 fn procedures(part: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
-    part.split("\n### ").skip(1).filter_map(|section| section.split("\n## ").next()?.split_once('\n'))
+    part.split("\n### ")
+        .skip(1)
+        .filter_map(|section| section.split("\n## ").next()?.split_once('\n'))
 }
 
 /// The commands of a row that were not typed yet. None may be left at the end of its test.
@@ -30,15 +32,26 @@ struct Row(VecDeque<&'static str>);
 
 impl Row {
     fn of(title: &str) -> Self {
-        let (_, steps) = procedures(PAGE).find(|(first, _)| *first == title).expect("a row with this title");
-        Self(steps.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("kvstore ")).collect())
+        let (_, steps) =
+            procedures(PAGE).find(|(first, _)| *first == title).expect("a row with this title");
+        Self(
+            steps
+                .split('`')
+                .skip(1)
+                .step_by(2)
+                .filter_map(|code| code.strip_prefix("kvstore "))
+                .collect(),
+        )
     }
 
     /// The next command, with values for its words in capitals.
     fn next(&mut self, values: &[(&str, &str)]) -> Vec<String> {
         let word = |word: &'static str| {
             let value = values.iter().find(|(name, _)| *name == word).map(|(_, value)| *value);
-            assert!(value.is_some() || !word.bytes().all(|byte| byte.is_ascii_uppercase()), "no value for {word}");
+            assert!(
+                value.is_some() || !word.bytes().all(|byte| byte.is_ascii_uppercase()),
+                "no value for {word}"
+            );
             value.unwrap_or(word).to_owned()
         };
         self.0.pop_front().expect("one more command in the row").split(' ').map(word).collect()
@@ -76,7 +89,11 @@ impl Row {
 
 impl Drop for Row {
     fn drop(&mut self) {
-        assert!(self.0.is_empty() || std::thread::panicking(), "commands of the row were not typed: {:?}", self.0);
+        assert!(
+            self.0.is_empty() || std::thread::panicking(),
+            "commands of the row were not typed: {:?}",
+            self.0
+        );
     }
 }
 
@@ -103,7 +120,8 @@ struct Cluster {
 impl Cluster {
     fn new(arguments: &[&str]) -> Self {
         let nodes = Nodes::new(4);
-        let cluster = Self { servers: ALL.map(|node| Some(nodes.start_with(node, &ALL, arguments))), nodes };
+        let cluster =
+            Self { servers: ALL.map(|node| Some(nodes.start_with(node, &ALL, arguments))), nodes };
         cluster.put(0, "k");
         cluster.assert_whole();
         cluster
@@ -135,7 +153,9 @@ impl Cluster {
     }
 
     fn leader(&self) -> usize {
-        let leads = |node: &usize| self.at(*node).http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200");
+        let leads = |node: &usize| {
+            self.at(*node).http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200")
+        };
         let mut leader = None;
         eventually("a leader", || {
             leader = ALL.into_iter().find(leads);
@@ -152,7 +172,9 @@ impl Cluster {
                 eprint!("{status}");
                 status.lines().count() == 3 && !status.contains("\tlearner\t")
             });
-            eventually("the entry", || text(&self.at(node).client(&["get", "k"], b"").stdout) == "v");
+            eventually("the entry", || {
+                text(&self.at(node).client(&["get", "k"], b"").stdout) == "v"
+            });
         }
     }
 }
@@ -185,7 +207,9 @@ fn a_node_without_its_log_refuses_to_start_and_is_replaced() {
 #[test]
 fn a_node_that_was_put_back_is_refused_and_replaced() {
     let (mut cluster, images) = (Cluster::new(&[]), TempDir::new().expect("a directory"));
-    let copy = |from: &Path, to: &Path| assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
+    let copy = |from: &Path, to: &Path| {
+        assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success())
+    };
     let node = (cluster.leader() + 1) % 3;
     let (data, image) = (cluster.nodes.data(node), images.path().join("image"));
     cluster.stop(node);
@@ -199,7 +223,9 @@ fn a_node_that_was_put_back_is_refused_and_replaced() {
         copy(&image, &data);
         cluster.start(node);
         let is_refused = || cluster.at(node).http_get("/kv-store/v1/health/").contains("went back");
-        eventually("it is refused, or serves", || is_refused() || cluster.at(node).client(&["get", "later"], b"").status.success());
+        eventually("it is refused, or serves", || {
+            is_refused() || cluster.at(node).client(&["get", "later"], b"").status.success()
+        });
         is_refused()
     });
     assert!(cluster.at(node).http_get("/readyz").starts_with("HTTP/1.1 503"));
@@ -208,10 +234,15 @@ fn a_node_that_was_put_back_is_refused_and_replaced() {
 
 #[test]
 fn without_a_majority_stale_reads_go_on_until_it_is_back() {
-    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Recover from a temporary loss of quorum"));
+    let (mut cluster, mut row) =
+        (Cluster::new(&[]), Row::of("Recover from a temporary loss of quorum"));
     cluster.servers[1..].fill_with(|| None);
-    eventually("the node is not ready", || cluster.at(0).http_get("/readyz").starts_with("HTTP/1.1 503"));
-    assert!(cluster.at(0).http_get("/kv-store/v1/kv/k/?consistency=stale").starts_with("HTTP/1.1 200"));
+    eventually("the node is not ready", || {
+        cluster.at(0).http_get("/readyz").starts_with("HTTP/1.1 503")
+    });
+    assert!(
+        cluster.at(0).http_get("/kv-store/v1/kv/k/?consistency=stale").starts_with("HTTP/1.1 200")
+    );
     expect_exit(&cluster.at(0).client(&["put", "refused", "v"], b""), 2);
     cluster.start(1);
     cluster.put(0, "again");
@@ -221,9 +252,11 @@ fn without_a_majority_stale_reads_go_on_until_it_is_back() {
 
 #[test]
 fn a_majority_that_is_lost_for_good_is_recovered_from_one_node() {
-    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Recover from a permanent loss of quorum"));
+    let (mut cluster, mut row) =
+        (Cluster::new(&[]), Row::of("Recover from a permanent loss of quorum"));
     cluster.servers[1..].fill_with(|| None);
-    let health: Value = serde_json::from_slice(&type_at(cluster.at(0), &row.next(&[])).stdout).expect("JSON");
+    let health: Value =
+        serde_json::from_slice(&type_at(cluster.at(0), &row.next(&[])).stdout).expect("JSON");
     assert_eq!(health["storage"]["applied_revision"], 1, "{health}");
     cluster.stop(0);
     row.offline(&[("DIR", utf8(&cluster.nodes.data(0)))]);
@@ -241,7 +274,9 @@ fn a_cluster_is_made_from_a_backup() {
     let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Recover from the loss of all nodes"));
     let backups = TempDir::new().expect("a directory");
     let backup = backups.path().join("backup");
-    eventually("a backup", || cluster.at(1).client(&["backup", utf8(&backup)], b"").status.success());
+    eventually("a backup", || {
+        cluster.at(1).client(&["backup", utf8(&backup)], b"").status.success()
+    });
     cluster = Cluster { servers: Default::default(), nodes: Nodes::new(3) };
     let (data, url) = (cluster.nodes.data(0), cluster.url(0));
     let values = [("SOURCE", utf8(&backup)), ("DIR", utf8(&data)), ("URL", &url)];
@@ -254,22 +289,31 @@ fn a_cluster_is_made_from_a_backup() {
 #[test]
 fn a_node_moves_to_a_new_address_with_its_data() {
     let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Change the address of a node"));
-    let id = id_in(&text(&cluster.at(0).client(&["cluster", "status"], b"").stdout), &cluster.url(2));
+    let id =
+        id_in(&text(&cluster.at(0).client(&["cluster", "status"], b"").stdout), &cluster.url(2));
     cluster.stop(2);
     fs::rename(cluster.nodes.data(2), cluster.nodes.data(3)).expect("movable");
     cluster.servers[2] = Some(cluster.nodes.start(3, &[0, 1, 3]));
     cluster.put(2, "before the command");
     row.succeed(cluster.at(0), &[("URL", &cluster.url(3))]);
     cluster.assert_whole();
-    assert_eq!(id_in(&text(&cluster.at(0).client(&["cluster", "status"], b"").stdout), &cluster.url(3)), id);
+    assert_eq!(
+        id_in(&text(&cluster.at(0).client(&["cluster", "status"], b"").stdout), &cluster.url(3)),
+        id
+    );
 }
 
 #[test]
 fn the_secret_is_changed_while_all_nodes_stay_together() {
     let [old, new] = ["the-old-secret-0123456789", "the-new-secret-0123456789"];
-    let (mut cluster, mut row) = (Cluster::new(&["--cluster-secret", old]), Row::of("Rotate the shared secret"));
-    let (check, (_, steps)) = (row.next(&[]), procedures(PAGE).find(|(title, _)| title.contains("secret")).expect("the row"));
-    let rounds: Vec<_> = steps.split('`').filter(|code| code.starts_with("--cluster-secret")).collect();
+    let (mut cluster, mut row) =
+        (Cluster::new(&["--cluster-secret", old]), Row::of("Rotate the shared secret"));
+    let (check, (_, steps)) = (
+        row.next(&[]),
+        procedures(PAGE).find(|(title, _)| title.contains("secret")).expect("the row"),
+    );
+    let rounds: Vec<_> =
+        steps.split('`').filter(|code| code.starts_with("--cluster-secret")).collect();
     assert_eq!(rounds.len(), 3, "{steps}");
     for flags in rounds {
         let flags = flags.replace("OLD", old).replace("NEW", new);
@@ -287,7 +331,9 @@ fn the_lead_is_taken_from_a_sick_leader() {
     let sound = (cluster.leader() + 1) % 3;
     let id = id_in(&row.succeed(cluster.at(sound), &[]), &cluster.url(sound));
     let words = row.next(&[("ID", &id)]);
-    eventually("the chosen node leads", || type_at(cluster.at(sound), &words).status.success() && cluster.leader() == sound);
+    eventually("the chosen node leads", || {
+        type_at(cluster.at(sound), &words).status.success() && cluster.leader() == sound
+    });
 }
 
 /// A floor above the size of the disk stands in for a full one. `make torture-cluster` fills real disks.

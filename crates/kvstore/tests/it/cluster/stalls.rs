@@ -38,8 +38,10 @@ pub(crate) fn log_mib(data: &Path) -> u64 {
 
 /// Compiles the torture tool's library, and returns its path.
 pub(crate) fn compile_shim(nodes: &Nodes) -> PathBuf {
-    let (source, library) =
-        (Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/torture/shim/fail.c"), nodes.data(0).with_extension("so"));
+    let (source, library) = (
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/torture/shim/fail.c"),
+        nodes.data(0).with_extension("so"),
+    );
     let mut compile = Command::new("cc");
     compile.args(["-shared", "-fPIC", "-o"]).args([&library, &source]);
     expect_exit(&run(compile, b""), 0);
@@ -69,14 +71,18 @@ impl Cluster {
     fn leader(&self) -> usize {
         let mut leader = None;
         eventually("a node leads", || {
-            leader = self.running.iter().position(|node| node.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 "));
+            leader = self.running.iter().position(|node| {
+                node.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 ")
+            });
             leader.is_some()
         });
         leader.expect("just found")
     }
 
     fn write(&self, node: usize, key: &str, value: &[u8]) {
-        eventually("a write is taken", || put(&self.nodes.address(node), key, value, Duration::from_secs(10)));
+        eventually("a write is taken", || {
+            put(&self.nodes.address(node), key, value, Duration::from_secs(10))
+        });
     }
 }
 
@@ -95,7 +101,9 @@ fn a_follower_that_cannot_write_does_not_hold_the_log_of_its_leader() {
     eventually("the leader deletes its first file", || log_mib(&cluster.nodes.data(leader)) < 64);
     fs::remove_file(trigger(&cluster.nodes, follower)).expect("removable");
     cluster.write(leader, "last", b"there");
-    eventually("the follower catches up", || cluster.running[follower].http_get("/kv-store/v1/kv/last/").starts_with("HTTP/1.1 200 "));
+    eventually("the follower catches up", || {
+        cluster.running[follower].http_get("/kv-store/v1/kv/last/").starts_with("HTTP/1.1 200 ")
+    });
 }
 
 /// The others committed, and its memory grew by all that was written.
@@ -106,7 +114,8 @@ fn a_leader_whose_sync_stands_still_keeps_to_its_memory() {
     fs::write(trigger(&cluster.nodes, leader), "stall").expect("writable");
     // Writes end at the limit, or go on at another leader.
     let (address, value) = (cluster.nodes.address(leader), vec![0; 1 << 20]);
-    let taken = (0..256).take_while(|_| put(&address, "ballast", &value, Duration::from_secs(3))).count();
+    let taken =
+        (0..256).take_while(|_| put(&address, "ballast", &value, Duration::from_secs(3))).count();
     let peak_mib = cluster.running[leader].memory_kib("VmHWM:") >> 10;
     assert!(peak_mib <= MEMORY_MIB + 128, "{peak_mib} MiB of memory after {taken} MiB of writes");
     fs::remove_file(trigger(&cluster.nodes, leader)).expect("removable");

@@ -9,16 +9,22 @@ const ALL: [usize; 3] = [0, 1, 2];
 
 pub(crate) fn wait_until_sound(server: &Server) {
     let mut listed = String::new();
-    let waited = kvstore_testkit::wait_until("all nodes are sound", std::time::Duration::from_secs(60), || {
-        let status = server.client(&["cluster", "status", "--check"], b"");
-        listed = text(&status.stdout);
-        Ok(status.status.success())
-    });
+    let waited = kvstore_testkit::wait_until(
+        "all nodes are sound",
+        std::time::Duration::from_secs(60),
+        || {
+            let status = server.client(&["cluster", "status", "--check"], b"");
+            listed = text(&status.stdout);
+            Ok(status.status.success())
+        },
+    );
     assert!(waited.is_ok(), "not all nodes are sound:\n{listed}");
 }
 
 fn hand_lead_to(server: &Server, address: &str) {
-    eventually("the lead moves", || server.client(&["cluster", "lead", address], b"").status.success());
+    eventually("the lead moves", || {
+        server.client(&["cluster", "lead", address], b"").status.success()
+    });
 }
 
 #[test]
@@ -27,30 +33,57 @@ fn status_health_and_metrics_say_what_is_wrong() {
     let [first, second, third] = ALL.map(|node| nodes.start(node, &ALL));
     wait_until_sound(&first);
     hand_lead_to(&second, &nodes.address(0));
-    let shows = |lines: &[&str]| eventually(&format!("{lines:?}"), || lines.iter().all(|line| first.http_get("/metrics").contains(line)));
-    shows(&["kvstore_cluster_is_leader 1", "kvstore_cluster_nodes_to_spare 1", "kvstore_cluster_voters 3"]);
+    let shows = |lines: &[&str]| {
+        eventually(&format!("{lines:?}"), || {
+            lines.iter().all(|line| first.http_get("/metrics").contains(line))
+        })
+    };
+    shows(&[
+        "kvstore_cluster_is_leader 1",
+        "kvstore_cluster_nodes_to_spare 1",
+        "kvstore_cluster_voters 3",
+    ]);
     let reference = include_str!("../../../../../docs/reference/metrics.md");
     for line in first.http_get("/metrics").lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
-        assert!(reference.contains(&format!("`{}", line.split(' ').next().unwrap_or(line))), "the reference lacks {line}");
+        assert!(
+            reference.contains(&format!("`{}", line.split(' ').next().unwrap_or(line))),
+            "the reference lacks {line}"
+        );
     }
 
     // An orderly stop is no error.
     assert!(!third.stop().contains("raft stopped"));
     // The check passed for three more seconds, in which a rolling restart stopped the next node.
     expect_exit(&first.client(&["cluster", "status", "--check"], b""), 1);
-    shows(&[&format!("kvstore_cluster_node_reachable{{node=\"http://{}\"}} 0", nodes.address(2)), "kvstore_cluster_nodes_to_spare 0"]);
+    shows(&[
+        &format!("kvstore_cluster_node_reachable{{node=\"http://{}\"}} 0", nodes.address(2)),
+        "kvstore_cluster_nodes_to_spare 0",
+    ]);
     eventually("the others serve", || first.client(&["cluster", "status"], b"").status.success());
     let listed = expect_exit(&first.client(&["cluster", "status", "--check"], b""), 1);
-    assert!(listed.lines().any(|line| line.contains(&nodes.address(2)) && line.contains("\tit does not answer")), "{listed}");
+    assert!(
+        listed
+            .lines()
+            .any(|line| line.contains(&nodes.address(2)) && line.contains("\tit does not answer")),
+        "{listed}"
+    );
     let health = first.http_get("/kv-store/v1/health/");
-    assert!(health.contains(r#""nodes_to_spare":0"#) && health.contains(r#""reachable":false,"problem":"it does not answer"#), "{health}");
+    assert!(
+        health.contains(r#""nodes_to_spare":0"#)
+            && health.contains(r#""reachable":false,"problem":"it does not answer"#),
+        "{health}"
+    );
 
     // The survivor was still "leader 0 0", with exit code 0.
     drop(second);
     shows(&["kvstore_cluster_has_leader 0"]);
     let status = first.client(&["cluster", "status"], b"");
     expect_exit(&status, 1);
-    assert!(text(&status.stderr).contains("a majority of the nodes does not answer"), "{}", text(&status.stderr));
+    assert!(
+        text(&status.stderr).contains("a majority of the nodes does not answer"),
+        "{}",
+        text(&status.stderr)
+    );
     for path in ["/readyz", "/kv-store/v1/health/leader/"] {
         eventually(path, || first.http_get(path).starts_with("HTTP/1.1 503"));
     }
@@ -61,8 +94,19 @@ fn a_short_secret_begins_no_cluster_off_loopback() {
     let nodes = Nodes::new(1);
     Server::start(&nodes.data(0), &[]).stop();
     let init = |secret: &str| {
-        let mut command = kvstore(&["cluster", "init", "--listen", "0.0.0.0:1", "--node-url", "http://127.0.0.1:1", "--data-dir"]);
-        command.arg(nodes.data(0)).env("KVSTORE_CLUSTER_SECRET", secret).env("KVSTORE_TOKEN", "a-token-that-is-long-enough");
+        let mut command = kvstore(&[
+            "cluster",
+            "init",
+            "--listen",
+            "0.0.0.0:1",
+            "--node-url",
+            "http://127.0.0.1:1",
+            "--data-dir",
+        ]);
+        command
+            .arg(nodes.data(0))
+            .env("KVSTORE_CLUSTER_SECRET", secret)
+            .env("KVSTORE_TOKEN", "a-token-that-is-long-enough");
         run(command, b"")
     };
     let refused = init("a");

@@ -29,16 +29,25 @@ struct TlsCluster {
 impl TlsCluster {
     /// Three nodes with certificates for these names.
     fn start(names: [&str; 3]) -> Self {
-        let (nodes, authority, dir) = (Nodes::new(3), Authority::new().expect("an authority"), TempDir::new().expect("a directory"));
+        let (nodes, authority, dir) = (
+            Nodes::new(3),
+            Authority::new().expect("an authority"),
+            TempDir::new().expect("a directory"),
+        );
         fs::copy(authority.file(), dir.path().join("ca.pem")).expect("a copy");
         let urls = [0, 1, 2].map(|node| format!("https://{}", nodes.address(node))).join(",");
         let start = |(node, name): (usize, &str)| {
             let folder = dir.path().join(node.to_string());
             fs::create_dir(&folder).expect("a directory");
-            let (certificate, key) =
-                authority.issue(&[name, "127.0.0.1"]).and_then(|issued| issued.write_to(&folder)).expect("a certificate");
+            let (certificate, key) = authority
+                .issue(&[name, "127.0.0.1"])
+                .and_then(|issued| issued.write_to(&folder))
+                .expect("a certificate");
             let mut command = nodes.command(node, &[]);
-            command.env("REPLICA_NODES", &urls).env("KVSTORE_TOKEN", TOKEN).env("KVSTORE_CA_FILE", authority.file());
+            command
+                .env("REPLICA_NODES", &urls)
+                .env("KVSTORE_TOKEN", TOKEN)
+                .env("KVSTORE_CA_FILE", authority.file());
             command.env("KVSTORE_TLS_CERT", certificate).env("KVSTORE_TLS_KEY", key);
             Server::start_command(command)
         };
@@ -51,7 +60,8 @@ impl TlsCluster {
 
     /// A file of the example, for these nodes and with its files in this directory.
     fn example(&self, name: &str, folder: &str) -> String {
-        let example = fs::read_to_string(examples().join("cluster").join(name)).expect("the example");
+        let example =
+            fs::read_to_string(examples().join("cluster").join(name)).expect("the example");
         let example = example.replace(folder, &self.dir.path().to_string_lossy());
         (0..3).fold(example, |example, node| {
             let address = format!("n{}:8000", node + 1);
@@ -62,7 +72,10 @@ impl TlsCluster {
 
     fn ask(&self, url: &str, arguments: &[&str]) -> Output {
         let mut command = kvstore(arguments);
-        command.env("KVSTORE_URL", url).env("KVSTORE_TOKEN", TOKEN).env("KVSTORE_CA_FILE", self.authority.file());
+        command
+            .env("KVSTORE_URL", url)
+            .env("KVSTORE_TOKEN", TOKEN)
+            .env("KVSTORE_CA_FILE", self.authority.file());
         run(command, b"")
     }
 }
@@ -83,7 +96,9 @@ fn haproxy_speaks_tls_to_both_sides_and_leaves_out_a_node_with_a_foreign_certifi
     let front = cluster.authority.issue(&["127.0.0.1"]).expect("a certificate");
     fs::write(cluster.path("front.pem"), front.certificate + &front.key).expect("writable");
     let address = format!("127.0.0.1:{}", free_port().expect("a port"));
-    let configuration = cluster.example("haproxy-tls.cfg", "/etc/haproxy").replace("bind :443", &format!("bind {address}"));
+    let configuration = cluster
+        .example("haproxy-tls.cfg", "/etc/haproxy")
+        .replace("bind :443", &format!("bind {address}"));
     fs::write(cluster.path("haproxy.cfg"), configuration).expect("writable");
     let log = fs::File::create(cluster.path("haproxy.log")).expect("writable");
     let mut haproxy = Command::new("haproxy");
@@ -91,13 +106,17 @@ fn haproxy_speaks_tls_to_both_sides_and_leaves_out_a_node_with_a_foreign_certifi
     let _haproxy = Haproxy(haproxy.spawn().expect("HAProxy starts"));
 
     let url = format!("https://{address}");
-    eventually("a write through the proxy", || cluster.ask(&url, &["put", "k", "v"]).status.success());
+    eventually("a write through the proxy", || {
+        cluster.ask(&url, &["put", "k", "v"]).status.success()
+    });
     eventually("the third node is out for its certificate", || {
         let log = fs::read_to_string(cluster.path("haproxy.log")).expect("readable");
         log.lines().any(|line| line.contains("nodes/n3 is DOWN") && line.contains("Layer6"))
     });
     drop(cluster.servers.remove(0));
-    eventually("a read through the proxy, without the first node", || text(&cluster.ask(&url, &["get", "k"]).stdout) == "v");
+    eventually("a read through the proxy, without the first node", || {
+        text(&cluster.ask(&url, &["get", "k"]).stdout) == "v"
+    });
 }
 
 #[test]
@@ -105,12 +124,16 @@ fn prometheus_scrapes_over_tls_and_sees_a_node_without_a_leader() {
     let mut cluster = TlsCluster::start(["n1", "n2", "n3"]);
     let mut names = (0..).map(|attempt| format!("prometheus-{attempt}"));
     eventually("a token for the metrics", || {
-        let made = cluster.ask(&cluster.servers[0].url, &["token", "create", &names.next().expect("a name"), "--rights", "metrics"]);
+        let made = cluster.ask(
+            &cluster.servers[0].url,
+            &["token", "create", &names.next().expect("a name"), "--rights", "metrics"],
+        );
         fs::write(cluster.path("metrics-token"), made.stdout).expect("writable");
         made.status.success()
     });
     let alerts = examples().join("prometheus/alerts.yml");
-    let configuration = cluster.example("prometheus-tls.yml", "/etc/prometheus").replace("15s", "1s");
+    let configuration =
+        cluster.example("prometheus-tls.yml", "/etc/prometheus").replace("15s", "1s");
     let prometheus = Prometheus::start(&configuration, &alerts).expect("Prometheus starts");
     let finds = |query: &str| {
         let found = json(&prometheus.query(query).expect("an answer"));
@@ -118,13 +141,20 @@ fn prometheus_scrapes_over_tls_and_sees_a_node_without_a_leader() {
     };
     let rules = fs::read_to_string(&alerts).expect("the alerts");
     let names = series(&rules).filter(|name| is_of_a_cluster_with_tls(name));
-    for query in names.chain(["sum(up) == 3", "sum(kvstore_cluster_is_leader) == 1", "min(kvstore_cluster_nodes_to_spare) == 1"]) {
+    for query in names.chain([
+        "sum(up) == 3",
+        "sum(kvstore_cluster_is_leader) == 1",
+        "min(kvstore_cluster_nodes_to_spare) == 1",
+    ]) {
         eventually(query, || finds(query));
     }
 
     cluster.servers.truncate(1);
     let survivor = cluster.nodes.address(0);
-    for alert in [format!("alertname=\"KvstoreNoLeader\",instance=\"{survivor}\""), "alertname=\"KvstoreNoNodeToSpare\"".to_owned()] {
+    for alert in [
+        format!("alertname=\"KvstoreNoLeader\",instance=\"{survivor}\""),
+        "alertname=\"KvstoreNoNodeToSpare\"".to_owned(),
+    ] {
         eventually(&alert, || finds(&format!("ALERTS{{{alert}}}")));
     }
 }

@@ -15,7 +15,8 @@ const ALL: [usize; 3] = [0, 1, 2];
 #[test]
 #[ignore = "needs the binary of an earlier commit: make test-upgrade"]
 fn an_upgrade_goes_node_by_node_with_either_version_leading() {
-    let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY").expect("KVSTORE_TEST_EARLIER_BINARY names the earlier binary");
+    let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY")
+        .expect("KVSTORE_TEST_EARLIER_BINARY names the earlier binary");
     let nodes = Nodes::new(3);
     let start_earlier = |node| {
         let mut command = Command::new(&earlier);
@@ -46,7 +47,10 @@ fn an_upgrade_goes_node_by_node_with_either_version_leading() {
         for node in ALL {
             running.remove(node).stop();
             exercise(&running);
-            running.insert(node, if node <= upgraded { nodes.start(node, &ALL) } else { start_earlier(node) });
+            running.insert(
+                node,
+                if node <= upgraded { nodes.start(node, &ALL) } else { start_earlier(node) },
+            );
             exercise(&running);
         }
     }

@@ -11,7 +11,11 @@ fn accepted() -> Vec<(String, Vec<String>)> {
     let mut reasons: Vec<(String, Vec<String>)> = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty()) {
         match line.strip_prefix("  ") {
-            Some(difference) => reasons.last_mut().expect("a reason before the first difference").1.push(difference.to_owned()),
+            Some(difference) => reasons
+                .last_mut()
+                .expect("a reason before the first difference")
+                .1
+                .push(difference.to_owned()),
             None => reasons.push((line.to_owned(), Vec::new())),
         }
     }
@@ -22,8 +26,12 @@ fn accepted() -> Vec<(String, Vec<String>)> {
 #[track_caller]
 pub(super) fn only_accepted(record: &str, found: &[String]) {
     let accepted = accepted();
-    let accepted: BTreeSet<&str> =
-        accepted.iter().flat_map(|(_, lines)| lines).map(String::as_str).filter(|line| line.starts_with(record)).collect();
+    let accepted: BTreeSet<&str> = accepted
+        .iter()
+        .flat_map(|(_, lines)| lines)
+        .map(String::as_str)
+        .filter(|line| line.starts_with(record))
+        .collect();
     let found: BTreeSet<&str> = found.iter().map(String::as_str).collect();
     let new: Vec<_> = found.difference(&accepted).map(|line| format!("  {line}")).collect();
     let unused: Vec<_> = accepted.difference(&found).copied().collect();
@@ -33,7 +41,11 @@ pub(super) fn only_accepted(record: &str, found: &[String]) {
          crates/kvstore/tests/compat/accepted.txt below their reason, and tell users in docs/operations/upgrading.md:\n{}",
         new.join("\n")
     );
-    assert!(unused.is_empty(), "accepted.txt has lines for differences that are not there:\n{}", unused.join("\n"));
+    assert!(
+        unused.is_empty(),
+        "accepted.txt has lines for differences that are not there:\n{}",
+        unused.join("\n")
+    );
 }
 
 #[test]

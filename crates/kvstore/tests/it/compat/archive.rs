@@ -17,7 +17,9 @@ pub(super) fn read(path: &Path) -> Vec<u8> {
 
 pub(super) fn write(path: &Path, bytes: &[u8]) {
     let mut packed = Vec::with_capacity(zstd_safe::compress_bound(bytes.len()));
-    zstd_safe::compress(&mut packed, bytes, LEVEL).map_err(zstd_safe::get_error_name).expect("zstd");
+    zstd_safe::compress(&mut packed, bytes, LEVEL)
+        .map_err(zstd_safe::get_error_name)
+        .expect("zstd");
     fs::write(path, packed).expect("an archive");
 }
 
@@ -30,6 +32,8 @@ pub(super) fn unpack(path: &Path, parent: &Path) {
 pub(super) fn pack(folder: &Path, path: &Path) {
     let mut archive = tar::Builder::new(Vec::new());
     archive.mode(tar::HeaderMode::Deterministic);
-    archive.append_dir_all(folder.file_name().expect("a name"), folder).expect("files that can be read");
+    archive
+        .append_dir_all(folder.file_name().expect("a name"), folder)
+        .expect("files that can be read");
     write(path, &archive.into_inner().expect("an archive"));
 }

@@ -22,7 +22,10 @@ pub(super) struct AtThatTime {
 
 impl AtThatTime {
     /// Serves the store that `open` gives.
-    pub(super) fn serve<O: Future<Output = Arc<dyn Store>>>(now: Timestamp, open: impl FnOnce(Arc<dyn Clock>) -> O) -> Self {
+    pub(super) fn serve<O: Future<Output = Arc<dyn Store>>>(
+        now: Timestamp,
+        open: impl FnOnce(Arc<dyn Clock>) -> O,
+    ) -> Self {
         Self::serve_with(None, now, open)
     }
 
@@ -39,15 +42,23 @@ impl AtThatTime {
         let url = format!("http://{}", listener.local_addr().expect("an address"));
         let shutdown = CancellationToken::new();
         let serving = runtime.spawn({
-            let service = Service::new(Arc::clone(&store), Budget::new(BUDGET_BYTES), Limits::default());
+            let service =
+                Service::new(Arc::clone(&store), Budget::new(BUDGET_BYTES), Limits::default());
             if let Some(token) = token {
                 service.known_tokens().set_own(token);
             }
-            let (service, shutdown) = (service.with_clock(Arc::new(ManualClock::at(now))), shutdown.clone());
+            let (service, shutdown) =
+                (service.with_clock(Arc::new(ManualClock::at(now))), shutdown.clone());
             async move {
                 service.learn_tokens(Consistency::Linearizable).await;
                 tokio::spawn(service.clone().keep_tokens(shutdown.clone()));
-                kvstore_api::serve(listener, App::new(service, ApiOptions::default()), ServeOptions::default(), shutdown).await
+                kvstore_api::serve(
+                    listener,
+                    App::new(service, ApiOptions::default()),
+                    ServeOptions::default(),
+                    shutdown,
+                )
+                .await
             }
         });
         Self { runtime, store, shutdown, serving, url }

@@ -48,7 +48,11 @@ fn succeeds(arguments: &[&str], directory: &Path) {
 
 /// Opens the first nodes of a set, and waits until each serves reads.
 async fn open(set: &Path, directories: &[PathBuf], clock: Arc<dyn Clock>) -> Vec<Arc<dyn Store>> {
-    let urls: Vec<_> = fs::read_to_string(set.join("urls.txt")).expect("a file").lines().map(str::to_owned).collect();
+    let urls: Vec<_> = fs::read_to_string(set.join("urls.txt"))
+        .expect("a file")
+        .lines()
+        .map(str::to_owned)
+        .collect();
     let listeners = Arc::new(Mutex::new(HashMap::<String, Accept>::new()));
     let connect: Connect = Arc::new({
         let listeners = Arc::clone(&listeners);
@@ -71,7 +75,9 @@ async fn open(set: &Path, directories: &[PathBuf], clock: Arc<dyn Clock>) -> Vec
             listener_problem: None,
             connect: Arc::clone(&connect),
         };
-        let (store, accept) = open_cluster(&EmbeddedConfig::new(directory), Arc::clone(&clock), membership).expect("a node");
+        let (store, accept) =
+            open_cluster(&EmbeddedConfig::new(directory), Arc::clone(&clock), membership)
+                .expect("a node");
         listeners.lock().insert(url.clone(), accept);
         stores.push(store);
     }
@@ -99,7 +105,9 @@ fn clusters_of_all_formats_open_whole_and_keep_their_cursors() {
         are_answered_as(&format!("stored/{set}/changes.ndjson"), &server.url);
         server.stop();
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        others.iter().for_each(|store| runtime.block_on(store.shutdown()).expect("the store is closed"));
+        others
+            .iter()
+            .for_each(|store| runtime.block_on(store.shutdown()).expect("the store is closed"));
     }
 }
 
@@ -107,13 +115,27 @@ fn clusters_of_all_formats_open_whole_and_keep_their_cursors() {
 fn one_node_or_a_backup_of_such_a_cluster_has_all_its_data() {
     for set in sets("cluster-") {
         let (folder, dir) = (kept("stored").join(&set), TempDir::new().expect("a directory"));
-        let (entries, survivor) = (folder.join("entries.ndjson"), [unpack(&folder, "node-0", &dir)]);
+        let (entries, survivor) =
+            (folder.join("entries.ndjson"), [unpack(&folder, "node-0", &dir)]);
         succeeds(&["cluster", "recover", "--data-dir"], &survivor[0]);
-        serve_whole(&set, &entries, |clock| async { open(&folder, &survivor, clock).await.remove(0) }).stop();
+        serve_whole(&set, &entries, |clock| async {
+            open(&folder, &survivor, clock).await.remove(0)
+        })
+        .stop();
         if set.ends_with("stopped") {
             let restored = dir.path().join("restored");
-            succeeds(&["restore", unpack(&folder, "backup", &dir).to_str().expect("UTF-8"), "--data-dir"], &restored);
-            serve_whole(&set, &entries, |clock| async { embedded(&restored, clock).expect("a store") }).stop();
+            succeeds(
+                &[
+                    "restore",
+                    unpack(&folder, "backup", &dir).to_str().expect("UTF-8"),
+                    "--data-dir",
+                ],
+                &restored,
+            );
+            serve_whole(&set, &entries, |clock| async {
+                embedded(&restored, clock).expect("a store")
+            })
+            .stop();
         }
     }
 }

@@ -51,13 +51,22 @@ fn comparable(text: &str) -> String {
     let text = normal(text);
     let mut parts = text.split("revision");
     let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |before, part| before + "revision" + part.trim_start_matches(|c: char| " \":".contains(c) || c.is_ascii_digit()))
+    parts.fold(first, |before, part| {
+        before
+            + "revision"
+            + part.trim_start_matches(|c: char| " \":".contains(c) || c.is_ascii_digit())
+    })
 }
 
 /// The documents of a text, if it is nothing else.
 fn documents(text: &str) -> Option<Vec<Value>> {
-    let documents: Vec<Value> = Deserializer::from_str(text).into_iter().collect::<Result<_, _>>().ok()?;
-    documents.iter().all(|document| document.is_object() || document.is_array()).then_some(documents).filter(|all| !all.is_empty())
+    let documents: Vec<Value> =
+        Deserializer::from_str(text).into_iter().collect::<Result<_, _>>().ok()?;
+    documents
+        .iter()
+        .all(|document| document.is_object() || document.is_array())
+        .then_some(documents)
+        .filter(|all| !all.is_empty())
 }
 
 impl Line for Said {
@@ -72,16 +81,25 @@ impl Line for Said {
             return found;
         }
         if self.exit != now.exit {
-            found.push(format!("`{line}` exits with {}, not {}", now.exit.unwrap_or(-1), self.exit.unwrap_or(-1)));
+            found.push(format!(
+                "`{line}` exits with {}, not {}",
+                now.exit.unwrap_or(-1),
+                self.exit.unwrap_or(-1)
+            ));
         }
         match documents(&self.stdout).zip(documents(&now.stdout)) {
             Some((was, now)) if was.len() == now.len() => {
                 let mut differences = Vec::new();
                 was.iter().zip(&now).for_each(|(was, now)| json("", was, now, &mut differences));
-                found.extend(differences.iter().map(|difference| format!("`{line}`: {difference}")));
+                found
+                    .extend(differences.iter().map(|difference| format!("`{line}`: {difference}")));
             }
             _ if comparable(&self.stdout) == comparable(&now.stdout) => {}
-            _ => found.push(format!("`{line}` printed {}, prints {}", shown(&comparable(&self.stdout)), shown(&comparable(&now.stdout)))),
+            _ => found.push(format!(
+                "`{line}` printed {}, prints {}",
+                shown(&comparable(&self.stdout)),
+                shown(&comparable(&now.stdout))
+            )),
         }
         found
     }
@@ -100,7 +118,8 @@ struct Place {
 
 impl Place {
     fn new(root: &Path, away: &TcpSocket, variables: Vec<(&'static str, String)>) -> Self {
-        let (folder, commands, data) = (root.join("scripts"), root.join("commands"), root.join("data"));
+        let (folder, commands, data) =
+            (root.join("scripts"), root.join("commands"), root.join("data"));
         fs::create_dir(&folder).and(fs::create_dir(&commands)).expect("folders");
         symlink(env!("CARGO_BIN_EXE_kvstore"), commands.join("kvstore")).expect("a link");
         let path = format!("{}:{}", commands.display(), std::env::var("PATH").expect("a PATH"));
@@ -114,11 +133,20 @@ impl Place {
         shell.args([SECONDS_MAX, "bash", "-c", &said.line]).current_dir(&self.folder).env_clear();
         shell.env("PATH", &self.path).env("HOME", &self.folder).env("COLUMNS", "120");
         let port = self.server.url.rsplit(':').next().expect("a port");
-        shell.env("KVSTORE_URL", &self.server.url).env("PORT", port).env("DATA", &self.data).env("AWAY", &self.away);
+        shell
+            .env("KVSTORE_URL", &self.server.url)
+            .env("PORT", port)
+            .env("DATA", &self.data)
+            .env("AWAY", &self.away);
         shell.envs(self.variables.iter().cloned());
         let output = run(shell, said.stdin.as_bytes());
         let stdout = text(&output.stdout).replace(&self.folder.display().to_string(), "~");
-        Said { line: said.line.clone(), stdin: said.stdin.clone(), exit: output.status.code(), stdout }
+        Said {
+            line: said.line.clone(),
+            stdin: said.stdin.clone(),
+            exit: output.status.code(),
+            stdout,
+        }
     }
 }
 
@@ -149,14 +177,20 @@ fn commands_of_december_end_as_then() {
 fn commands_for_archives_end_as_then() {
     let dir = TempDir::new().expect("a directory");
     archive::unpack(&kept("stored/archive-0.1.0/place.tar.zst"), dir.path());
-    commands_end_as("commands/2026-12-25-archive.ndjson", vec![("PLACE", dir.path().join("place").display().to_string())]);
+    commands_end_as(
+        "commands/2026-12-25-archive.ndjson",
+        vec![("PLACE", dir.path().join("place").display().to_string())],
+    );
 }
 
 /// `$REDIS` is the port for Redis's protocol of the server at `$KVSTORE_URL`.
 #[test]
 fn commands_of_redis_cli_end_as_then() {
     let (server, _dir) = redis_protocol::start(&[]);
-    let variables = vec![("KVSTORE_URL", server.url.clone()), ("REDIS", redis_protocol::port(&server).to_string())];
+    let variables = vec![
+        ("KVSTORE_URL", server.url.clone()),
+        ("REDIS", redis_protocol::port(&server).to_string()),
+    ];
     commands_end_as("commands/2026-12-25-redis.ndjson", variables);
 }
 
@@ -170,9 +204,16 @@ fn commands_for_clusters_and_tokens_end_as_then() {
         Server::start_command(command)
     };
     let running = [0, 1, 2, 3, 4].map(start);
-    eventually("the cluster is made", || running[..3].iter().all(|node| node.http_get("/readyz").contains(" 200 ")));
+    eventually("the cluster is made", || {
+        running[..3].iter().all(|node| node.http_get("/readyz").contains(" 200 "))
+    });
     Server::start(&nodes.data(5), &[]).stop();
-    let urls = ["KVSTORE_URL", "SECOND", "THIRD", "FOURTH", "FIFTH"].into_iter().zip(running.iter().map(|node| node.url.clone()));
-    let others = [("KVSTORE_TOKEN", FIRST_TOKEN.to_owned()), ("STOPPED", nodes.data(5).display().to_string())];
+    let urls = ["KVSTORE_URL", "SECOND", "THIRD", "FOURTH", "FIFTH"]
+        .into_iter()
+        .zip(running.iter().map(|node| node.url.clone()));
+    let others = [
+        ("KVSTORE_TOKEN", FIRST_TOKEN.to_owned()),
+        ("STOPPED", nodes.data(5).display().to_string()),
+    ];
     commands_end_as("commands/2026-12-22-cluster.ndjson", urls.chain(others).collect());
 }

@@ -5,13 +5,23 @@ use serde_json::Value;
 use crate::docs::readme::normal;
 
 /// Numbers that are measured, or count the writes before.
-const VARYING: &[&str] = &["applied_revision", "bytes", "disk_free_bytes", "disk_used_bytes", "files", "latency_ms", "revision", "seconds"];
+const VARYING: &[&str] = &[
+    "applied_revision",
+    "bytes",
+    "disk_free_bytes",
+    "disk_used_bytes",
+    "files",
+    "latency_ms",
+    "revision",
+    "seconds",
+];
 
 /// Adds what is gone from a JSON value, or is another, each with its path.
 pub(super) fn json(path: &str, was: &Value, now: &Value, found: &mut Vec<String>) {
     match (was, now) {
         (Value::String(was), Value::String(now)) if normal(was) == normal(now) => {}
-        (Value::String(was), Value::String(now)) if before_secret(was).is_some_and(|was| Some(was) == before_secret(now)) => {}
+        (Value::String(was), Value::String(now))
+            if before_secret(was).is_some_and(|was| Some(was) == before_secret(now)) => {}
         (Value::Object(was), Value::Object(now)) => {
             for (name, was) in was {
                 let path = format!("{path}/{name}");
@@ -25,7 +35,9 @@ pub(super) fn json(path: &str, was: &Value, now: &Value, found: &mut Vec<String>
             }
         }
         // A list of things with names may get more of them, in another order.
-        (Value::Array(was), Value::Array(now)) if let Some(names) = names(was).filter(|names| !names.is_empty()) => {
+        (Value::Array(was), Value::Array(now))
+            if let Some(names) = names(was).filter(|names| !names.is_empty()) =>
+        {
             let now = self::names(now).unwrap_or_default();
             for (name, was) in names {
                 let path = format!("{path}[{name}]");
@@ -40,9 +52,15 @@ pub(super) fn json(path: &str, was: &Value, now: &Value, found: &mut Vec<String>
                 json(&format!("{path}/{at}"), was, now, found);
             }
         }
-        (Value::Array(was), Value::Array(now)) => found.push(format!("{path} had {} elements, has {}", was.len(), now.len())),
+        (Value::Array(was), Value::Array(now)) => {
+            found.push(format!("{path} had {} elements, has {}", was.len(), now.len()))
+        }
         _ if was == now => {}
-        _ => found.push(format!("{path} was {}, is {}", shown(&was.to_string()), shown(&now.to_string()))),
+        _ => found.push(format!(
+            "{path} was {}, is {}",
+            shown(&was.to_string()),
+            shown(&now.to_string())
+        )),
     }
 }
 
@@ -53,7 +71,9 @@ fn before_secret(text: &str) -> Option<&str> {
 
 /// The elements of a list by their names, if all have one.
 fn names(list: &[Value]) -> Option<Vec<(&str, &Value)>> {
-    list.iter().map(|item| Some((item.get("name").or(item.get("pointer"))?.as_str()?, item))).collect()
+    list.iter()
+        .map(|item| Some((item.get("name").or(item.get("pointer"))?.as_str()?, item)))
+        .collect()
 }
 
 /// The beginning of a text, on one line.
@@ -69,12 +89,20 @@ pub(super) fn shown(text: &str) -> String {
 fn an_answer_may_grow_and_not_shrink() {
     let differences = |was: &str, now: &str| {
         let mut found = Vec::new();
-        json("", &serde_json::from_str(was).expect("JSON"), &serde_json::from_str(now).expect("JSON"), &mut found);
+        json(
+            "",
+            &serde_json::from_str(was).expect("JSON"),
+            &serde_json::from_str(now).expect("JSON"),
+            &mut found,
+        );
         found
     };
     for (was, now) in [
         (r#"{"a":1}"#, r#"{"b":[],"a":1}"#),
-        (r#"{"at":"<time>","latency_ms":1}"#, r#"{"at":"2026-11-23T04:36:16.119406Z","latency_ms":0.5}"#),
+        (
+            r#"{"at":"<time>","latency_ms":1}"#,
+            r#"{"at":"2026-11-23T04:36:16.119406Z","latency_ms":0.5}"#,
+        ),
         (r#"[{"name":"a"}]"#, r#"[{"name":"b"},{"name":"a","more":1}]"#),
     ] {
         assert_eq!(differences(was, now), Vec::<String>::new(), "{was} to {now}");

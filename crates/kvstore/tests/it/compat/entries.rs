@@ -13,7 +13,10 @@ type Entry = BTreeMap<String, Box<RawValue>>;
 
 /// All entries of a server.
 pub(super) fn exported(url: &str) -> Vec<Entry> {
-    let mut entries = parsed(&expect_exit(&run(kvstore(&["export", "-", "--with-metadata", "--url", url]), b""), 0));
+    let mut entries = parsed(&expect_exit(
+        &run(kvstore(&["export", "-", "--with-metadata", "--url", url]), b""),
+        0,
+    ));
     for value in entries.iter_mut().filter_map(|entry| entry.get_mut("value")) {
         let text = value.get();
         if text.len() > VALUE_BYTES_MAX {
@@ -42,10 +45,19 @@ pub(super) fn last_write(entries: &[Entry]) -> jiff::Timestamp {
 #[track_caller]
 pub(super) fn assert_whole(set: &str, were: &[Entry], are: &[Entry]) {
     let key = |entry: &Entry| entry.get("key").expect("a key").get().to_owned();
-    assert_eq!(are.iter().map(key).collect::<Vec<_>>(), were.iter().map(key).collect::<Vec<_>>(), "the keys of {set}");
+    assert_eq!(
+        are.iter().map(key).collect::<Vec<_>>(),
+        were.iter().map(key).collect::<Vec<_>>(),
+        "the keys of {set}"
+    );
     for (was, is) in were.iter().zip(are) {
         for (name, was) in was {
-            assert_eq!(is.get(name).map(|is| is.get()), Some(was.get()), "{name} of {} in {set}", key(is));
+            assert_eq!(
+                is.get(name).map(|is| is.get()),
+                Some(was.get()),
+                "{name} of {} in {set}",
+                key(is)
+            );
         }
     }
 }

@@ -16,7 +16,12 @@ pub(super) struct Answer {
 }
 
 /// Sends a request on a connection of its own. `line` is the method and the path.
-pub(super) fn send(url: &str, line: &str, headers: &BTreeMap<String, String>, body: Option<&[u8]>) -> Answer {
+pub(super) fn send(
+    url: &str,
+    line: &str,
+    headers: &BTreeMap<String, String>,
+    body: Option<&[u8]>,
+) -> Answer {
     let mut head = format!("{line} HTTP/1.1\r\nConnection: close\r\n");
     if !headers.contains_key("Host") {
         head.push_str("Host: localhost\r\n");
@@ -28,13 +33,16 @@ pub(super) fn send(url: &str, line: &str, headers: &BTreeMap<String, String>, bo
         head.push_str(&format!("Content-Length: {}\r\n", body.unwrap_or_default().len()));
     }
     head.push_str("\r\n");
-    let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("the server listens");
+    let mut stream =
+        TcpStream::connect(url.trim_start_matches("http://")).expect("the server listens");
     stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
     // The server may answer and close before it has taken everything.
     let _ = stream.write_all(&[head.as_bytes(), body.unwrap_or_default()].concat());
     let mut answer = Vec::new();
     let end = stream.read_to_end(&mut answer);
-    let (head, rest) = cut(&answer, b"\r\n\r\n").ok_or_else(|| format!("{line:.200} was not answered: {end:?}")).expect("an answer");
+    let (head, rest) = cut(&answer, b"\r\n\r\n")
+        .ok_or_else(|| format!("{line:.200} was not answered: {end:?}"))
+        .expect("an answer");
     parse(&String::from_utf8_lossy(head), rest)
 }
 
@@ -46,9 +54,11 @@ fn cut<'a>(bytes: &'a [u8], mark: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
 
 fn parse(head: &str, rest: &[u8]) -> Answer {
     let mut lines = head.lines();
-    let status = lines.next().and_then(|line| line.split(' ').nth(1)?.parse().ok()).expect("a status");
+    let status =
+        lines.next().and_then(|line| line.split(' ').nth(1)?.parse().ok()).expect("a status");
     let headers = lines.filter_map(|line| line.split_once(':'));
-    let headers: BTreeMap<_, _> = headers.map(|(name, value)| (name.to_lowercase(), value.trim().to_owned())).collect();
+    let headers: BTreeMap<_, _> =
+        headers.map(|(name, value)| (name.to_lowercase(), value.trim().to_owned())).collect();
     let is_chunked = headers.get("transfer-encoding").is_some_and(|encoding| encoding == "chunked");
     Answer { status, body: if is_chunked { unchunked(rest) } else { rest.to_vec() }, headers }
 }
@@ -57,7 +67,10 @@ fn unchunked(mut rest: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     loop {
         let (size, after) = cut(rest, b"\r\n").expect("the size of a chunk");
-        let size = std::str::from_utf8(size).ok().and_then(|size| usize::from_str_radix(size, 16).ok()).expect("a size");
+        let size = std::str::from_utf8(size)
+            .ok()
+            .and_then(|size| usize::from_str_radix(size, 16).ok())
+            .expect("a size");
         if size == 0 {
             return body;
         }

@@ -26,7 +26,9 @@ use crate::{
 /// Writes data of every kind, and waits until what was to expire has done so.
 fn seed(server: &Server) {
     ask_all("stored/seed.ndjson", &server.url);
-    eventually("an entry expires", || server.http_get("/kv-store/v1/kv/ttl%2Fshort/").contains(" 404 "));
+    eventually("an entry expires", || {
+        server.http_get("/kv-store/v1/kv/ttl%2Fshort/").contains(" 404 ")
+    });
 }
 
 fn save_entries(server: &Server, path: &Path) {
@@ -66,7 +68,9 @@ fn keep_a_data_directory_and_a_backup() {
 
 /// Packs a data directory without RocksDB's own messages.
 fn pack_data(data: &Path, path: &Path) {
-    let inside = |folder: &Path| fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
+    let inside = |folder: &Path| {
+        fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path())
+    };
     for file in inside(data).filter(|path| path.is_dir()).flat_map(|folder| inside(&folder)) {
         if file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("LOG")) {
             fs::remove_file(file).expect("removable");
@@ -77,8 +81,17 @@ fn pack_data(data: &Path, path: &Path) {
 
 /// A member of the JSON answer to a request with this token.
 fn answered(server: &Server, token: &str, line: &str, body: Option<Value>, member: &str) -> String {
-    let headers = [("Authorization".into(), format!("Bearer {token}")), ("Content-Type".into(), "application/json".into())].into();
-    let answer = send(&server.url, line, &headers, body.map(|body| body.to_string()).as_ref().map(String::as_bytes));
+    let headers = [
+        ("Authorization".into(), format!("Bearer {token}")),
+        ("Content-Type".into(), "application/json".into()),
+    ]
+    .into();
+    let answer = send(
+        &server.url,
+        line,
+        &headers,
+        body.map(|body| body.to_string()).as_ref().map(String::as_bytes),
+    );
     let answer: Value = serde_json::from_slice(&answer.body).expect("JSON");
     answer.get(member).and_then(Value::as_str).ok_or(&answer).expect("the member").to_owned()
 }
@@ -94,17 +107,25 @@ fn keep_a_cluster() {
             nodes.offline("init", 0, 0);
         }
         let mut running = Vec::from(ALL.map(|node| nodes.start(node, &ALL)));
-        let followers = |node: &Server| text(&node.client(&["cluster", "status"], b"").stdout).matches("follower").count();
+        let followers = |node: &Server| {
+            text(&node.client(&["cluster", "status"], b"").stdout).matches("follower").count()
+        };
         eventually("the cluster is made", || {
-            running.iter().all(|node| followers(node) == 2 && node.client(&["list"], b"").status.success())
+            running
+                .iter()
+                .all(|node| followers(node) == 2 && node.client(&["list"], b"").status.success())
         });
         let identity = fs::read_to_string(nodes.data(0).join("IDENTITY")).expect("a file");
-        let set = new_set(&format!("cluster-{}-{name}", identity.split_whitespace().nth(2).expect("the format")));
+        let set = new_set(&format!(
+            "cluster-{}-{name}",
+            identity.split_whitespace().nth(2).expect("the format")
+        ));
         if name == "killed" {
             running.pop();
         }
         let cursor = answered(&running[0], "", "GET /kv-store/v1/changes/", None, "next_cursor");
-        let changes = json!({ "request": format!("GET /kv-store/v1/changes/?prefix=text&cursor={cursor}") });
+        let changes =
+            json!({ "request": format!("GET /kv-store/v1/changes/?prefix=text&cursor={cursor}") });
         fs::write(set.join("changes.ndjson"), format!("{changes}\n")).expect("a file");
         seed(&running[0]);
         save_entries(&running[0], &set.join("entries.ndjson"));
@@ -115,7 +136,11 @@ fn keep_a_cluster() {
             running.drain(..).for_each(|node| drop(node.stop()));
         }
         drop(running);
-        fs::write(set.join("urls.txt"), ALL.map(|node| format!("http://{}\n", nodes.address(node))).concat()).expect("a file");
+        fs::write(
+            set.join("urls.txt"),
+            ALL.map(|node| format!("http://{}\n", nodes.address(node))).concat(),
+        )
+        .expect("a file");
         for node in ALL {
             pack_data(&nodes.data(node), &set.join(format!("node-{node}.tar.zst")));
         }
@@ -129,7 +154,9 @@ fn keep_an_archive() {
     let set = new_set(&format!("archive-{}", env!("CARGO_PKG_VERSION")));
     let (site, nodes) = (Site::new(), Nodes::new(3));
     let place = site.place();
-    let put = |server: &Server, key: &str| eventually("it is stored", || server.client(&["put", key], &[b'v'; 5_000]).status.success());
+    let put = |server: &Server, key: &str| {
+        eventually("it is stored", || server.client(&["put", key], &[b'v'; 5_000]).status.success())
+    };
     let server = Server::start(&nodes.data(0), &[]);
     put(&server, "in the first snapshot");
     server.stop();
@@ -140,11 +167,15 @@ fn keep_an_archive() {
     server.stop();
     let spans = expect_exit(&run(kvstore(&["check", &place, "-o", "json"]), b""), 0);
     let spans: Value = serde_json::from_str(&spans).expect("JSON");
-    fs::write(set.join("single.txt"), format!("{}\n", spans.pointer("/restorable/0/to").and_then(Value::as_str).expect("a time")))
-        .expect("a file");
+    fs::write(
+        set.join("single.txt"),
+        format!("{}\n", spans.pointer("/restorable/0/to").and_then(Value::as_str).expect("a time")),
+    )
+    .expect("a file");
     nodes.offline("init", 0, 0);
     for key in ["of the first term", "of the second term"] {
-        let server = nodes.start_with(0, &[0, 1, 2], &["--archive", &place, "--archive-every", "1"]);
+        let server =
+            nodes.start_with(0, &[0, 1, 2], &["--archive", &place, "--archive-every", "1"]);
         put(&server, key);
         caught_up(&server);
         save_entries(&server, &set.join("cluster.ndjson"));
@@ -161,30 +192,53 @@ fn keep_tokens_and_links() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("stopped");
     let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN", FIRST_TOKEN)]);
-    let time = answered(&server, FIRST_TOKEN, "PUT /kv-store/v1/kv/todo:1/", Some(json!({ "value": "milk" })), "updated_at");
+    let time = answered(
+        &server,
+        FIRST_TOKEN,
+        "PUT /kv-store/v1/kv/todo:1/",
+        Some(json!({ "value": "milk" })),
+        "updated_at",
+    );
     let made = [
         json!({ "name": "reader", "rights": ["read"] }),
         json!({ "name": "app", "rights": ["read", "write"], "prefixes": ["todo:", "é/"], "ttl": 86_400, "requests_per_second": 100 }),
         json!({ "name": "revoked", "rights": ["read", "admin"] }),
     ];
-    let made = made.map(|token| answered(&server, FIRST_TOKEN, "POST /kv-store/v1/tokens/", Some(token), "token"));
+    let made = made.map(|token| {
+        answered(&server, FIRST_TOKEN, "POST /kv-store/v1/tokens/", Some(token), "token")
+    });
     let mut requests = Vec::new();
     for token in made.iter().map(String::as_str).chain([FIRST_TOKEN]) {
         for path in ["/kv-store/v1/kv/todo:1/", "/kv-store/v1/kv/todo:1/?raw=true"] {
-            let link = answered(&server, token, "POST /kv-store/v1/links/", Some(json!({ "path": path })), "url");
+            let link = answered(
+                &server,
+                token,
+                "POST /kv-store/v1/links/",
+                Some(json!({ "path": path })),
+                "url",
+            );
             requests.push(json!({ "request": format!("GET {link}") }));
         }
-        for (method, path) in [("GET", "kv/todo:1"), ("GET", "kv/other"), ("DELETE", "kv/todo:2"), ("GET", "tokens")] {
+        for (method, path) in
+            [("GET", "kv/todo:1"), ("GET", "kv/other"), ("DELETE", "kv/todo:2"), ("GET", "tokens")]
+        {
             requests.push(
                 json!({ "request": format!("{method} /kv-store/v1/{path}/"), "with": { "Authorization": format!("Bearer {token}") } }),
             );
         }
     }
     let headers = [("Authorization".into(), format!("Bearer {FIRST_TOKEN}"))].into();
-    assert_eq!(send(&server.url, "DELETE /kv-store/v1/tokens/revoked/", &headers, None).status, 204);
+    assert_eq!(
+        send(&server.url, "DELETE /kv-store/v1/tokens/revoked/", &headers, None).status,
+        204
+    );
     server.stop();
     fs::write(set.join("time.txt"), time + "\n").expect("a file");
-    fs::write(set.join("requests.ndjson"), requests.iter().map(|request| format!("{request}\n")).collect::<String>()).expect("a file");
+    fs::write(
+        set.join("requests.ndjson"),
+        requests.iter().map(|request| format!("{request}\n")).collect::<String>(),
+    )
+    .expect("a file");
     pack_data(&data, &set.join("stopped.tar.zst"));
 }
 
@@ -193,16 +247,26 @@ fn keep_tokens_and_links() {
 fn keep_a_database() {
     let postgres = Postgres::shared().expect("a cluster");
     let url = postgres.database().expect("a database");
-    let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url"]);
+    let mut command =
+        kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url"]);
     command.arg(&url);
     let server = Server::start_command(command);
-    let schema =
-        postgres.sql(url.rsplit('/').next().expect("a name"), "SELECT max(version) FROM refinery_schema_history").expect("a schema");
+    let schema = postgres
+        .sql(
+            url.rsplit('/').next().expect("a name"),
+            "SELECT max(version) FROM refinery_schema_history",
+        )
+        .expect("a schema");
     let set = new_set(&format!("postgres-{schema}"));
     seed(&server);
     save_entries(&server, &set.join("entries.ndjson"));
     server.stop();
-    let dumped = postgres.tool("pg_dump").expect("PostgreSQL is installed").arg(&url).output().expect("a dump");
+    let dumped = postgres
+        .tool("pg_dump")
+        .expect("PostgreSQL is installed")
+        .arg(&url)
+        .output()
+        .expect("a dump");
     assert!(dumped.status.success(), "{}", String::from_utf8_lossy(&dumped.stderr));
     archive::write(&set.join("dump.sql.zst"), &dumped.stdout);
 }

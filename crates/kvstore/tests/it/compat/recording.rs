@@ -25,13 +25,20 @@ pub(super) fn compare<L: Line>(record: &str, mut ask: impl FnMut(&L) -> L) {
     let (mut lines, mut found) = (Vec::new(), Vec::new());
     for (at, line) in text.lines().enumerate() {
         let place = format!("{record}:{}", at + 1);
-        let was: L = serde_json::from_str(line).map_err(|error| format!("{place}: {error}")).expect("a line of a record");
+        let was: L = serde_json::from_str(line)
+            .map_err(|error| format!("{place}: {error}"))
+            .expect("a line of a record");
         let now = ask(&was);
         if was.is_answered() {
-            found.extend(was.differences(&now).iter().map(|difference| format!("{place}: {difference}")));
+            found.extend(
+                was.differences(&now).iter().map(|difference| format!("{place}: {difference}")),
+            );
             lines.push(line.to_owned());
         } else {
-            assert!(records, "{place} has no answer yet; `{RECORD}=1 cargo test -p kvstore --test it compat` adds it");
+            assert!(
+                records,
+                "{place} has no answer yet; `{RECORD}=1 cargo test -p kvstore --test it compat` adds it"
+            );
             lines.push(serde_json::to_string(&now).expect("JSON"));
         }
     }

@@ -72,7 +72,9 @@ impl Content {
     }
 
     fn of(body: &[u8]) -> Option<Self> {
-        let Ok(text) = std::str::from_utf8(body) else { return Some(Self::Base64(BASE64_STANDARD.encode(body))) };
+        let Ok(text) = std::str::from_utf8(body) else {
+            return Some(Self::Base64(BASE64_STANDARD.encode(body)));
+        };
         let is_line = text.starts_with(['{', '[']) && !text.contains(['\n', '\r']);
         match serde_json::from_str(text) {
             Ok(json) if is_line => Some(Self::Json(json)),
@@ -96,9 +98,18 @@ fn expanded(text: &str) -> Cow<'_, str> {
 
 /// The names and labels of all metrics, without buckets.
 fn metrics(text: &str) -> Vec<String> {
-    let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with("# HELP") && !line.contains("_bucket{"));
+    let lines = text.lines().filter(|line| {
+        !line.is_empty() && !line.starts_with("# HELP") && !line.contains("_bucket{")
+    });
     let mut names: Vec<_> = lines
-        .map(|line| if line.starts_with('#') { line } else { line.rsplit_once(' ').map_or(line, |(name, _)| name) }.to_owned())
+        .map(|line| {
+            if line.starts_with('#') {
+                line
+            } else {
+                line.rsplit_once(' ').map_or(line, |(name, _)| name)
+            }
+            .to_owned()
+        })
         .collect();
     names.sort();
     names
@@ -106,13 +117,18 @@ fn metrics(text: &str) -> Vec<String> {
 
 /// A header without the revision in it, which counts the writes before.
 fn comparable(name: &str, value: &str) -> String {
-    if matches!(name, "etag" | "kv-applied-revision") { value.replace(|c: char| c.is_ascii_digit(), "") } else { value.to_owned() }
+    if matches!(name, "etag" | "kv-applied-revision") {
+        value.replace(|c: char| c.is_ascii_digit(), "")
+    } else {
+        value.to_owned()
+    }
 }
 
 impl Exchange {
     fn answered(&self, answer: Answer) -> Self {
         let path = self.request.split_once(' ').expect("a method and a path").1;
-        let is_read = READ_BY_PROGRAMS.iter().any(|begin| path.starts_with(begin)) && !path.starts_with(ARCHIVE);
+        let is_read = READ_BY_PROGRAMS.iter().any(|begin| path.starts_with(begin))
+            && !path.starts_with(ARCHIVE);
         let is_page = answer.status == 200 && !is_read;
         let headers = answer.headers.into_iter().filter(|(name, _)| !NOT_KEPT.contains(&&**name));
         let headers = headers.map(|(name, value)| {
@@ -121,11 +137,20 @@ impl Exchange {
         });
         let body = match path {
             _ if is_page => None,
-            "/metrics" if answer.status == 200 => Some(Content::Metrics(metrics(&text(&answer.body)))),
+            "/metrics" if answer.status == 200 => {
+                Some(Content::Metrics(metrics(&text(&answer.body))))
+            }
             _ => Content::of(&answer.body),
         };
         let (request, with) = (self.request.clone(), self.with.clone());
-        Self { request, with, body: self.body.clone(), status: Some(answer.status), headers: headers.collect(), answer: body }
+        Self {
+            request,
+            with,
+            body: self.body.clone(),
+            status: Some(answer.status),
+            headers: headers.collect(),
+            answer: body,
+        }
     }
 }
 
@@ -135,39 +160,62 @@ impl Line for Exchange {
     }
 
     fn differences(&self, now: &Self) -> Vec<String> {
-        let (was_status, now_status) = (self.status.unwrap_or_default(), now.status.unwrap_or_default());
+        let (was_status, now_status) =
+            (self.status.unwrap_or_default(), now.status.unwrap_or_default());
         if was_status != now_status {
             // What did not exist may have refusals of its own.
-            let is_new = was_status == 405
-                || self
-                    .answer
-                    .as_ref()
-                    .and_then(Content::json)
-                    .is_some_and(|json| json.get("type").is_some_and(|kind| kind == UNKNOWN_PATH));
-            let is_taken = NOT_UNDERSTOOD.contains(&was_status) && now_status < 300 || is_new && now_status < 500;
-            return if is_taken { Vec::new() } else { vec![format!("status {was_status}, is {now_status}")] };
+            let is_new =
+                was_status == 405
+                    || self.answer.as_ref().and_then(Content::json).is_some_and(|json| {
+                        json.get("type").is_some_and(|kind| kind == UNKNOWN_PATH)
+                    });
+            let is_taken = NOT_UNDERSTOOD.contains(&was_status) && now_status < 300
+                || is_new && now_status < 500;
+            return if is_taken {
+                Vec::new()
+            } else {
+                vec![format!("status {was_status}, is {now_status}")]
+            };
         }
         let mut found = Vec::new();
         for (name, was) in &self.headers {
             match now.headers.get(name) {
                 Some(now) if was == ANY || comparable(name, now) == comparable(name, was) => {}
-                Some(now) if name == "allow" && was.split(", ").all(|method| now.split(", ").any(|allowed| allowed == method)) => {}
+                Some(now)
+                    if name == "allow"
+                        && was
+                            .split(", ")
+                            .all(|method| now.split(", ").any(|allowed| allowed == method)) => {}
                 Some(now) => found.push(format!("{name}: {}, is {}", shown(was), shown(now))),
                 None => found.push(format!("{name} is gone")),
             }
         }
         let Some(was) = &self.answer else { return found };
-        let Some(today) = &now.answer else { return [found, vec!["the body is gone".into()]].concat() };
+        let Some(today) = &now.answer else {
+            return [found, vec!["the body is gone".into()]].concat();
+        };
         if let (Content::Metrics(was), Content::Metrics(today)) = (was, today) {
-            found.extend(was.iter().filter(|line| !today.contains(line)).map(|line| format!("{line} is gone")));
+            found.extend(
+                was.iter()
+                    .filter(|line| !today.contains(line))
+                    .map(|line| format!("{line} is gone")),
+            );
             return found;
         }
         // A value in its raw form is its bytes.
-        let documents = if self.headers.contains_key("kv-version") { None } else { was.json().zip(today.json()) };
+        let documents = if self.headers.contains_key("kv-version") {
+            None
+        } else {
+            was.json().zip(today.json())
+        };
         match documents {
             Some((was, today)) => json("", &was, &today, &mut found),
             None if was.bytes() == today.bytes() => {}
-            None => found.push(format!("the body was {}, is {}", shown(&text(&was.bytes())), shown(&text(&today.bytes())))),
+            None => found.push(format!(
+                "the body was {}, is {}",
+                shown(&text(&was.bytes())),
+                shown(&text(&today.bytes()))
+            )),
         }
         found
     }
@@ -176,13 +224,22 @@ impl Line for Exchange {
 /// Sends a request. `carried` has the latest values of the members in [`CARRIED`].
 fn ask(url: &str, kept: &Exchange, carried: &mut BTreeMap<&str, String>) -> Exchange {
     let filled = |text: &str| {
-        let text = carried.iter().fold(text.to_owned(), |text, (name, value)| text.replace(&format!("⟪{name}⟫"), value));
+        let text = carried
+            .iter()
+            .fold(text.to_owned(), |text, (name, value)| text.replace(&format!("⟪{name}⟫"), value));
         expanded(&text).into_owned()
     };
     let with = kept.with.iter().map(|(name, value)| (name.clone(), filled(value))).collect();
-    let now = kept.answered(send(url, &filled(&kept.request), &with, kept.body.as_ref().map(Content::bytes).as_deref()));
+    let now = kept.answered(send(
+        url,
+        &filled(&kept.request),
+        &with,
+        kept.body.as_ref().map(Content::bytes).as_deref(),
+    ));
     let answer = now.answer.as_ref().and_then(Content::json).unwrap_or_default();
-    carried.extend(CARRIED.into_iter().filter_map(|name| Some((name, answer.get(name)?.as_str()?.to_owned()))));
+    carried.extend(
+        CARRIED.into_iter().filter_map(|name| Some((name, answer.get(name)?.as_str()?.to_owned()))),
+    );
     now
 }
 
@@ -208,7 +265,8 @@ pub(super) fn ask_all(record: &str, url: &str) {
 
 /// The requests of a record that can be repeated, as a new record.
 pub(super) fn repeats(record: &str) -> String {
-    let repeatable = exchanges(record).into_iter().filter(|kept| kept.with.contains_key("Idempotency-Key"));
+    let repeatable =
+        exchanges(record).into_iter().filter(|kept| kept.with.contains_key("Idempotency-Key"));
     repeatable.map(|kept| serde_json::to_string(&kept).expect("JSON") + "\n").collect()
 }
 
@@ -217,7 +275,9 @@ pub(super) fn repeats(record: &str) -> String {
 fn requests_are_answered_as(record: &str) {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    eventually("the engine's gauges are set", || server.http_get("/metrics").contains("kvstore_applied_revision"));
+    eventually("the engine's gauges are set", || {
+        server.http_get("/metrics").contains("kvstore_applied_revision")
+    });
     are_answered_as(record, &server.url);
     server.stop();
 }
@@ -235,7 +295,8 @@ fn requests_of_december_are_answered_as_then() {
 #[test]
 fn requests_with_tokens_and_links_are_answered_as_then() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", FIRST_TOKEN)]);
+    let server =
+        Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", FIRST_TOKEN)]);
     are_answered_as("requests/2026-12-22-access.ndjson", &server.url);
     server.stop();
 }

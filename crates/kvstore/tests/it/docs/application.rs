@@ -21,7 +21,10 @@ fn the_application_logs_in_shows_changes_as_they_happen_and_works_on_pictures() 
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/application");
     let _programs = ["server.js", "worker.js"].map(|name| {
         let mut command = Command::new("node");
-        command.arg(folder.join(name)).env("KVSTORE_URL", &server.url).env("PORT", port.to_string());
+        command
+            .arg(folder.join(name))
+            .env("KVSTORE_URL", &server.url)
+            .env("PORT", port.to_string());
         Program::start(command)
     });
     eventually("the back end listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
@@ -31,7 +34,9 @@ fn the_application_logs_in_shows_changes_as_they_happen_and_works_on_pictures() 
     browser.type_in("[name=name]", "ada");
     browser.type_in("[name=password]", "secret");
     browser.click("#login button");
-    eventually("a session", || text(&server.client(&["list", "session:"], b"").stdout).contains("session:"));
+    eventually("a session", || {
+        text(&server.client(&["list", "session:"], b"").stdout).contains("session:")
+    });
     browser.wait(
         "the page of a user",
         "performance.getEntriesByType('navigation')[0].type === 'reload' && document.readyState === 'complete'",
@@ -40,15 +45,26 @@ fn the_application_logs_in_shows_changes_as_they_happen_and_works_on_pictures() 
     browser.type_in("[name=title]", "from the page");
     browser.click("#add button");
     browser.wait("the to-do", "todos.textContent === 'from the page'");
-    let put = ["put", "todo:ada:9", r#"{"title": ", from elsewhere"}"#, "--content-type", "application/json"];
+    let put = [
+        "put",
+        "todo:ada:9",
+        r#"{"title": ", from elsewhere"}"#,
+        "--content-type",
+        "application/json",
+    ];
     expect_exit(&server.client(&put, b""), 0);
-    browser.wait("a change by another program", "todos.textContent === 'from the page, from elsewhere'");
+    browser.wait(
+        "a change by another program",
+        "todos.textContent === 'from the page, from elsewhere'",
+    );
     browser.click("#todos li");
     browser.wait("the deletion", "todos.textContent === ', from elsewhere'");
 
     browser.run("fetch('/picture', { method: 'PUT', headers: { 'Content-Type': 'image/png' }, body: 'a picture' })");
     let digest = "92b2fa58";
-    eventually("the digest", || text(&server.client(&["get", "digest:picture:ada"], b"").stdout).starts_with(digest));
+    eventually("the digest", || {
+        text(&server.client(&["get", "digest:picture:ada"], b"").stdout).starts_with(digest)
+    });
 
     browser.run(
         "const guess = { method: 'POST', body: JSON.stringify({ name: 'ada', password: 'guess' }) };

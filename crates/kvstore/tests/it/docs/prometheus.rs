@@ -20,11 +20,17 @@ pub(crate) fn examples() -> PathBuf {
 
 /// The configuration of the example, faster, and for these servers.
 fn watching(servers: &[&Server]) -> Prometheus {
-    let example = std::fs::read_to_string(examples().join("prometheus/prometheus.yml")).expect("the example");
-    let addresses: Vec<_> = servers.iter().map(|server| format!("{:?}", server.url.trim_start_matches("http://"))).collect();
-    let configuration = example.replace("\"127.0.0.1:8000\"", &addresses.join(", ")).replace("15s", "1s");
+    let example =
+        std::fs::read_to_string(examples().join("prometheus/prometheus.yml")).expect("the example");
+    let addresses: Vec<_> = servers
+        .iter()
+        .map(|server| format!("{:?}", server.url.trim_start_matches("http://")))
+        .collect();
+    let configuration =
+        example.replace("\"127.0.0.1:8000\"", &addresses.join(", ")).replace("15s", "1s");
     assert!(configuration.contains(&addresses.join(", ")), "the example names another address");
-    Prometheus::start(&configuration, &examples().join("prometheus/alerts.yml")).expect("Prometheus starts")
+    Prometheus::start(&configuration, &examples().join("prometheus/alerts.yml"))
+        .expect("Prometheus starts")
 }
 
 pub(crate) fn json(text: &str) -> Value {
@@ -46,7 +52,9 @@ fn all<'a>(document: &'a Value, name: &str, found: &mut Vec<&'a str>) {
 /// The series that an expression names.
 pub(crate) fn series(expression: &str) -> impl Iterator<Item = &str> {
     let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    words.filter(|word| *word == "up" || word.starts_with("process_") || word.starts_with("kvstore_"))
+    words.filter(|word| {
+        *word == "up" || word.starts_with("process_") || word.starts_with("kvstore_")
+    })
 }
 
 /// Whether a series is left to the test of such a cluster.
@@ -64,15 +72,18 @@ fn alerts_fire_and_stay_silent_as_their_test_file_says() {
 #[test]
 fn alerts_and_dashboard_name_series_that_servers_have() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
-    let (database, redis) = (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
+    let (database, redis) =
+        (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
     let dir = TempDir::new().expect("a directory");
     let [backups, archive] = ["backups", "archive"].map(|name| {
         std::fs::create_dir(dir.path().join(name)).expect("a directory");
         dir.path().join(name).display().to_string()
     });
-    let embedded = Server::start(&dir.path().join("data"), &["--backup-dir", &backups, "--archive", &archive]);
+    let embedded =
+        Server::start(&dir.path().join("data"), &["--backup-dir", &backups, "--archive", &archive]);
     let environment = [("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", &redis.url())];
-    let cached = Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], &environment);
+    let cached =
+        Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], &environment);
     let prometheus = watching(&[&embedded, &cached]);
 
     let rules = || json(&prometheus.get("/api/v1/rules").expect("an answer"));
@@ -89,11 +100,15 @@ fn alerts_and_dashboard_name_series_that_servers_have() {
         assert!(errors.iter().all(|error| error.is_empty()), "{errors:?}");
         states.len() >= 10 && states.iter().all(|state| *state == "ok")
     });
-    let dashboard = json(&std::fs::read_to_string(examples().join("grafana/kvstore.json")).expect("the dashboard"));
+    let dashboard = json(
+        &std::fs::read_to_string(examples().join("grafana/kvstore.json")).expect("the dashboard"),
+    );
     let mut shown = Vec::new();
     all(&dashboard, "expr", &mut shown);
     assert!(shown.len() >= 15, "the dashboard shows {shown:?}");
-    let shown = shown.into_iter().map(|query| query.replace("$__rate_interval", "1m").replace("$instance", ".*"));
+    let shown = shown
+        .into_iter()
+        .map(|query| query.replace("$__rate_interval", "1m").replace("$instance", ".*"));
     let expressions: Vec<_> = expressions(&rules()).into_iter().chain(shown).collect();
     for expression in &expressions {
         let answer = json(&prometheus.query(expression).expect("an answer"));
@@ -118,7 +133,10 @@ fn lint(answer: &str) {
     promtool.args(["check", "metrics"]);
     let output = run(promtool, metrics.as_bytes());
     let said = [text(&output.stdout), text(&output.stderr)].concat();
-    let faults: Vec<_> = said.lines().filter(|line| KEPT.iter().all(|kept| !line.starts_with(&format!("{kept} ")))).collect();
+    let faults: Vec<_> = said
+        .lines()
+        .filter(|line| KEPT.iter().all(|kept| !line.starts_with(&format!("{kept} "))))
+        .collect();
     assert!(faults.is_empty(), "{faults:#?}");
 }
 
@@ -139,7 +157,9 @@ fn the_first_write_that_finds_no_room_fires_an_alert() {
         let alerts = alerts["data"]["alerts"].as_array().cloned().unwrap_or_default();
         alerts.iter().any(|alert| {
             let labels = &alert["labels"];
-            labels["alertname"] == "KvstoreRefusesRequests" && labels["status"] == "507" && alert["state"] == "firing"
+            labels["alertname"] == "KvstoreRefusesRequests"
+                && labels["status"] == "507"
+                && alert["state"] == "firing"
         })
     });
     server.stop();

@@ -43,9 +43,17 @@ impl Example {
     }
 
     pub(crate) fn up_with(name: &str, arguments: &[&str]) -> Self {
-        let script = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../examples").join(name).join("run.sh");
-        let folder = tempfile::Builder::new().prefix("kvstore-example-").tempdir().expect("a folder").keep();
-        let example = Self { script, folder, port: kvstore_testkit::free_ports(EXAMPLE_PORTS).expect("ports") };
+        let script = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+            .join("../../examples")
+            .join(name)
+            .join("run.sh");
+        let folder =
+            tempfile::Builder::new().prefix("kvstore-example-").tempdir().expect("a folder").keep();
+        let example = Self {
+            script,
+            folder,
+            port: kvstore_testkit::free_ports(EXAMPLE_PORTS).expect("ports"),
+        };
         let output = example.run(arguments);
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
         example
@@ -53,13 +61,18 @@ impl Example {
 
     pub(crate) fn run(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new(&self.script);
-        command.args(arguments).env("KVSTORE", env!("CARGO_BIN_EXE_kvstore")).env("EXAMPLE_DIR", &self.folder);
+        command
+            .args(arguments)
+            .env("KVSTORE", env!("CARGO_BIN_EXE_kvstore"))
+            .env("EXAMPLE_DIR", &self.folder);
         command.env("EXAMPLE_PORT", self.port.to_string()).output().expect("the script runs")
     }
 
     /// A client of the proxy (0), or of a node.
     pub(crate) fn client(&self, node: u16) -> Client {
-        Client::new(&self.url(node), None).expect("a client").with_retries(kvstore_client::Retries::KeyedWrites)
+        Client::new(&self.url(node), None)
+            .expect("a client")
+            .with_retries(kvstore_client::Retries::KeyedWrites)
     }
 
     pub(crate) fn url(&self, node: u16) -> String {
@@ -67,7 +80,8 @@ impl Example {
     }
 
     pub(crate) fn signal(&self, server: &str, signal: Signal) {
-        let pid = std::fs::read_to_string(self.folder.join(format!("run/{server}.pid"))).expect("a process id");
+        let pid = std::fs::read_to_string(self.folder.join(format!("run/{server}.pid")))
+            .expect("a process id");
         let pid = pid.trim().parse().ok().and_then(Pid::from_raw).expect("a number");
         kill_process(pid, signal).expect("it runs");
         if signal == Signal::STOP {
@@ -79,7 +93,12 @@ impl Example {
     pub(crate) fn leader(&self) -> String {
         let leads = |node: &u16| {
             let url = format!("{}/kv-store/v1/health/leader/", self.url(*node));
-            Command::new("curl").args(["-s", "-f", &url]).output().expect("curl runs").status.success()
+            Command::new("curl")
+                .args(["-s", "-f", &url])
+                .output()
+                .expect("curl runs")
+                .status
+                .success()
         };
         let mut leader = None;
         eventually("a node leads", || {
@@ -91,9 +110,15 @@ impl Example {
 }
 
 fn stands_still(pid: Pid) -> bool {
-    let threads = std::fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).expect("it runs");
-    let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-    threads.flatten().map(stat).all(|stat| stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('T')))
+    let threads =
+        std::fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).expect("it runs");
+    let stat = |thread: std::fs::DirEntry| {
+        std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default()
+    };
+    threads
+        .flatten()
+        .map(stat)
+        .all(|stat| stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('T')))
 }
 
 impl Drop for Example {
@@ -147,7 +172,8 @@ async fn a_cluster_behind_nginx_loses_no_request_to_restarts_and_no_write_to_a_n
     goes_on(&example).await;
     let proxy = example.client(0);
     for n in 0..WRITES_WITHOUT {
-        let put = proxy.put(&key(&format!("without-{n}")), value("on"), &PutOptions::default()).await;
+        let put =
+            proxy.put(&key(&format!("without-{n}")), value("on"), &PutOptions::default()).await;
         assert!(put.is_ok(), "write {n}: {put:?}");
     }
 }
@@ -163,18 +189,39 @@ async fn keys_pass_as_they_are(example: &Example) {
         assert_eq!(entry.version, 1, "{name:?} was written more than once");
     }
     // What a person types: raw slashes, an encoded one, and two in a row.
-    for (path, name) in [("kv/raw/path/", "raw/path"), ("kv/raw%2Fcoded/", "raw/coded"), ("kv/raw//twice/", "raw//twice")] {
+    for (path, name) in [
+        ("kv/raw/path/", "raw/path"),
+        ("kv/raw%2Fcoded/", "raw/coded"),
+        ("kv/raw//twice/", "raw//twice"),
+    ] {
         let url = format!("{}/kv-store/v1/{path}", example.url(0));
-        let put = ["-s", "-f", "--path-as-is", "-X", "PUT", "-H", "Content-Type: text/plain", "-d", "typed", &url];
+        let put = [
+            "-s",
+            "-f",
+            "--path-as-is",
+            "-X",
+            "PUT",
+            "-H",
+            "Content-Type: text/plain",
+            "-d",
+            "typed",
+            &url,
+        ];
         let output = Command::new("curl").args(put).output().expect("curl runs");
         assert!(output.status.success(), "PUT {url}: {}", text(&output.stdout));
-        assert!(node.get(&key(name)).await.expect("an answer").is_some(), "{path} did not name {name:?}");
+        assert!(
+            node.get(&key(name)).await.expect("an answer").is_some(),
+            "{path} did not name {name:?}"
+        );
     }
 }
 
 fn answers_are_not_compressed(example: &Example) {
     let url = format!("{}/kv-store/v1/kv/?limit=1000", example.url(0));
-    let output = Command::new("curl").args(["-s", "-i", "-H", "Accept-Encoding: gzip", &url]).output().expect("curl runs");
+    let output = Command::new("curl")
+        .args(["-s", "-i", "-H", "Accept-Encoding: gzip", &url])
+        .output()
+        .expect("curl runs");
     let answer = text(&output.stdout).to_lowercase();
     assert!(answer.starts_with("http/1.1 200"), "{answer}");
     assert!(!answer.contains("content-encoding"), "the proxy compresses: {answer}");
@@ -190,8 +237,11 @@ async fn planned_restarts_lose_no_request(example: &Example, again: bool) {
         load.spawn(async move {
             let mut answered = 0;
             while !stop.is_cancelled() {
-                let idempotency = again.then(|| IdempotencyKey::new(&format!("{n}-{answered}")).expect("a key"));
-                let put = proxy.put(&key, value("on"), &PutOptions { idempotency, ..PutOptions::default() }).await;
+                let idempotency =
+                    again.then(|| IdempotencyKey::new(&format!("{n}-{answered}")).expect("a key"));
+                let put = proxy
+                    .put(&key, value("on"), &PutOptions { idempotency, ..PutOptions::default() })
+                    .await;
                 assert!(put.is_ok(), "after {answered} requests: {put:?}");
                 let mut got = proxy.get(&key).await;
                 if again && matches!(got, Err(ClientError::Interrupted { .. })) {
@@ -217,8 +267,13 @@ async fn a_write_is_sent_once(example: &Example) {
     eventually("the proxy sends requests to both nodes", || {
         let url = format!("{}/kv-store/v1/nothing/", example.url(0));
         let node = || {
-            let output = Command::new("curl").args(["-s", "-o", "/dev/null", "-D", "-", &url]).output().expect("curl runs");
-            let id = text(&output.stdout).lines().find_map(|line| Some(line.strip_prefix("x-request-id: ")?.split('-').next()?.to_owned()));
+            let output = Command::new("curl")
+                .args(["-s", "-o", "/dev/null", "-D", "-", &url])
+                .output()
+                .expect("curl runs");
+            let id = text(&output.stdout).lines().find_map(|line| {
+                Some(line.strip_prefix("x-request-id: ")?.split('-').next()?.to_owned())
+            });
             id.expect("each refusal has an id that begins with the node's")
         };
         node() != node()
@@ -227,7 +282,9 @@ async fn a_write_is_sent_once(example: &Example) {
     let mut writes = JoinSet::new();
     for n in 0..WRITES {
         let proxy = example.client(0);
-        writes.spawn(async move { (n, proxy.put(&key(&format!("once-{n}")), value("once"), &PutOptions::default()).await) });
+        writes.spawn(async move {
+            (n, proxy.put(&key(&format!("once-{n}")), value("once"), &PutOptions::default()).await)
+        });
     }
     let (mut stored, mut failed) = (0, Vec::new());
     let patience = tokio::time::sleep(AT_ONCE);
@@ -271,7 +328,10 @@ async fn goes_on(example: &Example) {
     while in_a_row < 10 {
         let put = proxy.put(&key("goes-on"), value("on"), &PutOptions::default()).await;
         in_a_row = if put.is_ok() { in_a_row + 1 } else { 0 };
-        assert!(!matches!(put, Err(ClientError::Refused { .. } | ClientError::BadAnswer(_))), "{put:?}");
+        assert!(
+            !matches!(put, Err(ClientError::Refused { .. } | ClientError::BadAnswer(_))),
+            "{put:?}"
+        );
         assert!(Instant::now() < deadline, "no ten writes in a row within {DEADLINE:?}");
     }
 }

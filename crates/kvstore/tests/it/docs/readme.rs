@@ -62,11 +62,21 @@ fn blocks(document: &str) -> Vec<Block> {
             }
             (false, Some(kind)) => {
                 open = true;
-                blocks.push(Block { kind: kind.trim().to_owned(), line: at + 1, body: String::new(), excuse: excuse.take(), follows });
+                blocks.push(Block {
+                    kind: kind.trim().to_owned(),
+                    line: at + 1,
+                    body: String::new(),
+                    excuse: excuse.take(),
+                    follows,
+                });
             }
             (false, None) if line.trim().is_empty() => {}
             (false, None) => {
-                excuse = line.trim().strip_prefix(EXCUSE).and_then(|rest| rest.strip_suffix(" -->")).map(str::to_owned);
+                excuse = line
+                    .trim()
+                    .strip_prefix(EXCUSE)
+                    .and_then(|rest| rest.strip_suffix(" -->"))
+                    .map(str::to_owned);
                 follows = false;
             }
         }
@@ -91,11 +101,15 @@ fn shown(blocks: &[Block]) -> Vec<Shown> {
         let command = match block.kind.as_str() {
             "sh" => Some(block.body.clone()),
             "python" => Some(format!("python3 - <<'END'\n{}END\n", block.body)),
-            "javascript" => Some(format!("node --input-type=module - <<'END'\n{}END\n", block.body)),
+            "javascript" => {
+                Some(format!("node --input-type=module - <<'END'\n{}END\n", block.body))
+            }
             _ => None,
         };
         if let Some(command) = command {
-            let next = blocks.get(at + 1).filter(|next| next.follows && matches!(next.kind.as_str(), "json" | "text"));
+            let next = blocks
+                .get(at + 1)
+                .filter(|next| next.follows && matches!(next.kind.as_str(), "json" | "text"));
             let prints = next.map(|next| next.body.clone());
             all.push(Shown { line: block.line, command, prints, with_errors: false });
         } else if block.kind == "console" {
@@ -103,7 +117,12 @@ fn shown(blocks: &[Block]) -> Vec<Shown> {
             for (line, said) in block.body.lines().enumerate() {
                 if let Some(command) = said.strip_prefix("$ ") {
                     let line = block.line + line + 1;
-                    all.push(Shown { line, command: command.to_owned(), prints: Some(String::new()), with_errors: true });
+                    all.push(Shown {
+                        line,
+                        command: command.to_owned(),
+                        prints: Some(String::new()),
+                        with_errors: true,
+                    });
                     prints = all.last_mut().and_then(|shown| shown.prints.as_mut());
                 } else {
                     let prints = prints.as_mut().expect("a console block begins with a command");
@@ -138,7 +157,8 @@ impl Place {
             let folders = std::iter::once(release.to_owned()).chain(std::env::split_paths(&path));
             path = std::env::join_paths(folders).expect("folders without colons");
         }
-        std::fs::write(folder.path().join(SEARCH_PATH), path.into_encoded_bytes()).expect("the PATH is kept");
+        std::fs::write(folder.path().join(SEARCH_PATH), path.into_encoded_bytes())
+            .expect("the PATH is kept");
         let server = Server::start(&folder.path().join("kvstore-data"), &[]);
         Self { folder, server }
     }
@@ -150,7 +170,11 @@ impl Place {
         std::os::unix::fs::symlink(libraries::folder("js"), scope.join("client")).expect("a link");
         let kept = self.folder.path().join(SEARCH_PATH);
         let path = std::fs::read_to_string(&kept).expect("the PATH was kept");
-        std::fs::write(kept, format!("{}:{path}", libraries::python_environment().join("bin").display())).expect("the PATH is kept");
+        std::fs::write(
+            kept,
+            format!("{}:{path}", libraries::python_environment().join("bin").display()),
+        )
+        .expect("the PATH is kept");
     }
 
     fn address(&self) -> &str {
@@ -164,18 +188,31 @@ impl Place {
         let kept = self.folder.path().join(SEARCH_PATH);
         let line = format!("{line}\nprintf %s \"$PATH\" >'{}'", kept.display());
         let mut shell = Command::new("timeout");
-        shell.args([BLOCK_SECONDS_MAX, "bash", "-eo", "pipefail", "-c", &line]).current_dir(self.folder.path());
+        shell
+            .args([BLOCK_SECONDS_MAX, "bash", "-eo", "pipefail", "-c", &line])
+            .current_dir(self.folder.path());
         let path = std::fs::read_to_string(&kept).expect("the PATH was kept");
-        shell.env_clear().env("PATH", path).env("HOME", self.folder.path()).env("KVSTORE_URL", &self.server.url);
+        shell
+            .env_clear()
+            .env("PATH", path)
+            .env("HOME", self.folder.path())
+            .env("KVSTORE_URL", &self.server.url);
         shell.env("PYTHONPATH", libraries::folder("python")).env("PYTHONDONTWRITEBYTECODE", "1");
         let output = run(shell, b"");
         let said = text(&output.stdout).replace(self.address(), PORT);
-        let tells_an_error = shown.with_errors && said.lines().any(|line| line.starts_with("error: "));
+        let tells_an_error =
+            shown.with_errors && said.lines().any(|line| line.starts_with("error: "));
         if !output.status.success() && !tells_an_error {
-            return Some(format!("it ends with {}, and says {said}{}", output.status, text(&output.stderr)));
+            return Some(format!(
+                "it ends with {}, and says {said}{}",
+                output.status,
+                text(&output.stderr)
+            ));
         }
         match &shown.prints {
-            Some(prints) if normal(prints) != normal(&said) => Some(format!("the document has\n{prints}and it says\n{said}")),
+            Some(prints) if normal(prints) != normal(&said) => {
+                Some(format!("the document has\n{prints}and it says\n{said}"))
+            }
             None if said.contains(PROBLEM) => Some(format!("it is refused: {said}")),
             _ => None,
         }
@@ -200,13 +237,18 @@ pub(crate) fn normal(said: &str) -> String {
 fn replaced<'a>(run: &'a str, before: &str, after: &str) -> &'a str {
     let shape: String = run.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
     let hex = run.split('-').next().unwrap_or_default();
-    let unit: String = after.trim_start_matches(' ').chars().take_while(char::is_ascii_alphabetic).collect();
+    let unit: String =
+        after.trim_start_matches(' ').chars().take_while(char::is_ascii_alphabetic).collect();
     let is_number = run.parse::<f64>().is_ok();
     if shape.starts_with("0000-00-00T00:00:00") {
         "<time>"
     } else if hex.len() >= 16 && hex.chars().all(|c| c.is_ascii_hexdigit()) {
         "<id>"
-    } else if is_number && (UNITS.contains(&unit.as_str()) || before.ends_with("_ms\":") || before.ends_with("_ms\": ")) {
+    } else if is_number
+        && (UNITS.contains(&unit.as_str())
+            || before.ends_with("_ms\":")
+            || before.ends_with("_ms\": "))
+    {
         "<measured>"
     } else if SIZES.contains(&run) && before.ends_with("<measured> ") {
         "<size>"
@@ -230,14 +272,22 @@ fn report(name: &str, run: usize, excused: &[(usize, &String)]) {
 fn faults(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
     let blocks = blocks(document);
     let unknown = blocks.iter().filter(|block| !KINDS.contains(&block.kind.as_str()));
-    let mut faults: Vec<_> =
-        unknown.map(|block| format!("{name}:{}: a block of the kind {:?}; there are {KINDS:?}", block.line, block.kind)).collect();
+    let mut faults: Vec<_> = unknown
+        .map(|block| {
+            format!(
+                "{name}:{}: a block of the kind {:?}; there are {KINDS:?}",
+                block.line, block.kind
+            )
+        })
+        .collect();
     let place = Place::new(on_path);
     if document.contains("kvstore_client") || document.contains("@kvstore/client") {
         place.install_clients();
     }
     let mut shown = shown(&blocks);
-    let second = document.contains(SECOND_SERVER).then(|| Server::start(&place.folder.path().join("second-data"), &[]));
+    let second = document
+        .contains(SECOND_SERVER)
+        .then(|| Server::start(&place.folder.path().join("second-data"), &[]));
     if let Some(second) = &second {
         for example in &mut shown {
             example.command = example.command.replace(SECOND_URL, &second.url);
@@ -247,7 +297,8 @@ fn faults(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
         let fault = place.try_out(shown)?;
         Some(format!("{name}:{}: {}\n{fault}", shown.line, shown.command.trim_end()))
     }));
-    let excused: Vec<_> = blocks.iter().filter_map(|block| Some((block.line, block.excuse.as_ref()?))).collect();
+    let excused: Vec<_> =
+        blocks.iter().filter_map(|block| Some((block.line, block.excuse.as_ref()?))).collect();
     report(name, shown.len(), &excused);
     if let Some(second) = second {
         second.stop();
@@ -264,7 +315,10 @@ fn holds(name: &str, on_path: bool, shown_min: usize, excused_max: usize) {
     assert!(shown(&blocks(&document)).len() >= shown_min, "{name} shows less than it did");
     let (faults, excused) = faults(name, &document, on_path);
     assert!(faults.is_empty(), "{}", faults.join("\n\n"));
-    assert!(excused <= excused_max, "{name} has {excused} blocks that are not run; {excused_max} are known");
+    assert!(
+        excused <= excused_max,
+        "{name} has {excused} blocks that are not run; {excused_max} are known"
+    );
 }
 
 #[test]
@@ -372,7 +426,12 @@ fn what_differs_from_run_to_run_is_not_compared_and_all_else_is() {
     for (one, other) in same {
         assert_eq!(normal(one), normal(other));
     }
-    for (one, other) in [("revision 3", "revision 4"), (r#""version":1"#, r#""version":2"#), ("a\tb", "a b"), ("3 entries", "4 entries")] {
+    for (one, other) in [
+        ("revision 3", "revision 4"),
+        (r#""version":1"#, r#""version":2"#),
+        ("a\tb", "a b"),
+        ("3 entries", "4 entries"),
+    ] {
         assert_ne!(normal(one), normal(other));
     }
 }

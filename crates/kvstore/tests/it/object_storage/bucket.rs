@@ -29,7 +29,10 @@ pub(super) struct Bucket {
 impl Bucket {
     pub(super) fn new() -> Self {
         let moto = Moto::shared().expect("moto starts");
-        let (name, proxy) = (moto.new_bucket().expect("a bucket"), StorageProxy::start(moto.port()).expect("a proxy"));
+        let (name, proxy) = (
+            moto.new_bucket().expect("a bucket"),
+            StorageProxy::start(moto.port()).expect("a proxy"),
+        );
         let (place, folder) = (format!("s3://{name}/orders"), TempDir::new().expect("a directory"));
         Self { moto, name, place, variables: proxy.variables(), proxy, folder }
     }
@@ -41,7 +44,10 @@ impl Bucket {
     pub(super) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = kvstore(arguments);
         // A stop waits for moto, which all tests share.
-        command.current_dir(self.folder.path()).envs(&self.variables).env("KVSTORE_DRAIN_MS", "50000");
+        command
+            .current_dir(self.folder.path())
+            .envs(&self.variables)
+            .env("KVSTORE_DRAIN_MS", "50000");
         command
     }
 
@@ -50,7 +56,17 @@ impl Bucket {
     }
 
     pub(super) fn serve_command(&self, data_dir: &str) -> Command {
-        self.command(&["serve", "--listen", "127.0.0.1:0", "--data-dir", data_dir, "--archive", &self.place, "--archive-every", "1s"])
+        self.command(&[
+            "serve",
+            "--listen",
+            "127.0.0.1:0",
+            "--data-dir",
+            data_dir,
+            "--archive",
+            &self.place,
+            "--archive-every",
+            "1s",
+        ])
     }
 
     /// A server whose first snapshot is whole.
@@ -76,7 +92,12 @@ impl Bucket {
 
     /// The objects whose names have this part.
     pub(super) fn names(&self, part: &str) -> Vec<String> {
-        self.moto.names(&self.name).expect("a listing").into_iter().filter(|name| name.contains(part)).collect()
+        self.moto
+            .names(&self.name)
+            .expect("a listing")
+            .into_iter()
+            .filter(|name| name.contains(part))
+            .collect()
     }
 
     /// The proxy's address, as messages name it.
@@ -96,13 +117,17 @@ pub(super) fn archive(server: &Server, member: &str) -> Value {
 #[track_caller]
 pub(super) fn until_archived(server: &Server) {
     eventually("all is archived", || {
-        archive(server, "restorable_since").is_string() && archive(server, "behind_seconds") == 0 && archive(server, "problem").is_null()
+        archive(server, "restorable_since").is_string()
+            && archive(server, "behind_seconds") == 0
+            && archive(server, "problem").is_null()
     });
 }
 
 #[track_caller]
 pub(super) fn until_problem(server: &Server, part: &str) {
-    eventually(part, || archive(server, "problem").as_str().is_some_and(|problem| problem.contains(part)));
+    eventually(part, || {
+        archive(server, "problem").as_str().is_some_and(|problem| problem.contains(part))
+    });
 }
 
 pub(super) fn put(server: &Server, key: &str) {
@@ -110,7 +135,13 @@ pub(super) fn put(server: &Server, key: &str) {
 }
 
 pub(super) fn keys(server: &Server) -> Vec<String> {
-    let page = json(server.http_get("/kv-store/v1/kv/?keys_only=true").split_once("\r\n\r\n").expect("a body").1);
+    let page = json(
+        server
+            .http_get("/kv-store/v1/kv/?keys_only=true")
+            .split_once("\r\n\r\n")
+            .expect("a body")
+            .1,
+    );
     let entries = page.get("results").and_then(Value::as_array).expect("a page");
     entries.iter().filter_map(|entry| Some(entry.get("key")?.as_str()?.to_owned())).collect()
 }

@@ -12,7 +12,13 @@ fn reject(status: u16, code: &str, message: &str) -> Treatment {
 /// Starts a server whose first snapshot needs a multipart upload, and returns the requests that it sent.
 fn archive_large_store(bucket: &Bucket) -> Vec<Request> {
     let server = Server::start(&bucket.path("data"), &[]);
-    expect_exit(&server.client(&["put", "large", "-"], &std::iter::repeat_with(rand::random).take(9 << 20).collect::<Vec<u8>>()), 0);
+    expect_exit(
+        &server.client(
+            &["put", "large", "-"],
+            &std::iter::repeat_with(rand::random).take(9 << 20).collect::<Vec<u8>>(),
+        ),
+        0,
+    );
     server.stop();
     let server = bucket.serve("data");
     put(&server, "small");
@@ -31,7 +37,10 @@ fn every_upload_has_the_checksum_that_object_lock_requires() {
         _ => Treatment::Pass,
     });
     let requests = archive_large_store(&bucket);
-    let empty = requests.iter().find(|request| request.method == "PUT" && request.length() == 0).expect("the label");
+    let empty = requests
+        .iter()
+        .find(|request| request.method == "PUT" && request.length() == 0)
+        .expect("the label");
     assert_eq!(empty.header("content-md5"), "1B2M2Y8AsgTpgAmY7PhCfg==");
 }
 
@@ -40,11 +49,21 @@ fn uploads_request_server_side_encryption_with_the_configured_key() {
     let mut bucket = Bucket::new();
     bucket.variables.insert("AWS_SSE_KMS_KEY_ID", "alias/orders".into());
     for request in archive_large_store(&bucket) {
-        let creates_object = request.method == "PUT" && !request.target.contains("partNumber") || request.target.contains("?uploads");
-        let sent = (request.header("x-amz-server-side-encryption"), request.header("x-amz-server-side-encryption-aws-kms-key-id"));
-        assert_eq!(sent, if creates_object { ("aws:kms", "alias/orders") } else { ("", "") }, "{request:?}");
+        let creates_object = request.method == "PUT" && !request.target.contains("partNumber")
+            || request.target.contains("?uploads");
+        let sent = (
+            request.header("x-amz-server-side-encryption"),
+            request.header("x-amz-server-side-encryption-aws-kms-key-id"),
+        );
+        assert_eq!(
+            sent,
+            if creates_object { ("aws:kms", "alias/orders") } else { ("", "") },
+            "{request:?}"
+        );
     }
-    for (algorithm, message) in [("AES256", "cannot be used with AES256"), ("rot13", "use one of AES256, aws:kms")] {
+    for (algorithm, message) in
+        [("AES256", "cannot be used with AES256"), ("rot13", "use one of AES256, aws:kms")]
+    {
         bucket.variables.insert("AWS_SERVER_SIDE_ENCRYPTION", algorithm.into());
         expect_said(&bucket.restore().0, 2, message);
     }
@@ -53,12 +72,24 @@ fn uploads_request_server_side_encryption_with_the_configured_key() {
 #[test]
 fn errors_include_the_message_of_the_provider() {
     let mut bucket = Bucket::new();
-    bucket.proxy.treat_all(reject(403, "AccessDenied", "User is not authorized to perform: kms:GenerateDataKey on &quot;orders&quot;"));
-    expect_said(&bucket.restore().0, 2, "not authorized to perform: kms:GenerateDataKey on \"orders\"); it needs kms:GenerateDataKey");
+    bucket.proxy.treat_all(reject(
+        403,
+        "AccessDenied",
+        "User is not authorized to perform: kms:GenerateDataKey on &quot;orders&quot;",
+    ));
+    expect_said(
+        &bucket.restore().0,
+        2,
+        "not authorized to perform: kms:GenerateDataKey on \"orders\"); it needs kms:GenerateDataKey",
+    );
 
     bucket.variables.insert("AWS_SESSION_TOKEN", "hidden-session".into());
     bucket.proxy.treat_all(reject(403, "InvalidAccessKeyId", "hidden-session is unknown"));
-    expect_said(&bucket.restore().0, 2, &format!("which may have expired ({} responded: … is unknown)", bucket.host()));
+    expect_said(
+        &bucket.restore().0,
+        2,
+        &format!("which may have expired ({} responded: … is unknown)", bucket.host()),
+    );
 }
 
 #[test]
@@ -66,9 +97,20 @@ fn a_truncated_listing_without_a_next_page_is_rejected() {
     let bucket = Bucket::new();
     bucket.serve("data").stop();
     for token in ["", "<NextContinuationToken>same</NextContinuationToken>"] {
-        let page = format!("<ListBucketResult><IsTruncated>true</IsTruncated>{token}</ListBucketResult>");
-        bucket.proxy.script(move |request| if request.is_list() { Treatment::Answer(Answer::new(200, &page)) } else { Treatment::Pass });
-        expect_said(&bucket.run(&["restore", &bucket.place, "--data-dir", "new", "--if-new"]), 2, "is truncated");
+        let page =
+            format!("<ListBucketResult><IsTruncated>true</IsTruncated>{token}</ListBucketResult>");
+        bucket.proxy.script(move |request| {
+            if request.is_list() {
+                Treatment::Answer(Answer::new(200, &page))
+            } else {
+                Treatment::Pass
+            }
+        });
+        expect_said(
+            &bucket.run(&["restore", &bucket.place, "--data-dir", "new", "--if-new"]),
+            2,
+            "is truncated",
+        );
         expect_said(&bucket.run(&["check", &bucket.place]), 2, "is truncated");
     }
 }
@@ -77,15 +119,24 @@ fn a_truncated_listing_without_a_next_page_is_rejected() {
 fn doctor_finds_the_request_size_limit_of_a_proxy() {
     let bucket = Bucket::new();
     let too_large = || Treatment::Answer(Answer::new(413, "<html>Request Entity Too Large</html>"));
-    bucket.proxy.script(move |request| if request.length() > 1 << 20 { too_large() } else { Treatment::Pass });
-    expect_said(&bucket.run(&["doctor", "--listen", "127.0.0.1:0", "--archive", &bucket.place]), 1, "raise the request size limit");
+    bucket.proxy.script(
+        move |request| if request.length() > 1 << 20 { too_large() } else { Treatment::Pass },
+    );
+    expect_said(
+        &bucket.run(&["doctor", "--listen", "127.0.0.1:0", "--archive", &bucket.place]),
+        1,
+        "raise the request size limit",
+    );
 }
 
 #[test]
 fn the_first_start_rejects_a_key_that_cannot_read() {
     let bucket = Bucket::new();
-    let is_read = |request: &Request| ["GET", "HEAD"].contains(&&*request.method) && !request.is_list();
-    bucket.proxy.script(move |request| if is_read(request) { reject(403, "AccessDenied", "") } else { Treatment::Pass });
+    let is_read =
+        |request: &Request| ["GET", "HEAD"].contains(&&*request.method) && !request.is_list();
+    bucket.proxy.script(move |request| {
+        if is_read(request) { reject(403, "AccessDenied", "") } else { Treatment::Pass }
+    });
     expect_said(&run(bucket.serve_command("data"), b""), 2, "may not read");
     assert_eq!(bucket.names(""), [""; 0]);
 }
@@ -93,8 +144,15 @@ fn the_first_start_rejects_a_key_that_cannot_read() {
 #[test]
 fn the_first_start_rejects_a_location_with_the_files_of_another_application() {
     let bucket = Bucket::new();
-    bucket.moto.put(&bucket.name, &format!("orders/files/{}", "ab".repeat(32)), b"an upload").expect("stored");
-    expect_said(&run(bucket.serve_command("data"), b""), 2, "already contains objects under files/");
+    bucket
+        .moto
+        .put(&bucket.name, &format!("orders/files/{}", "ab".repeat(32)), b"an upload")
+        .expect("stored");
+    expect_said(
+        &run(bucket.serve_command("data"), b""),
+        2,
+        "already contains objects under files/",
+    );
 }
 
 #[test]
@@ -107,5 +165,8 @@ fn status_downloads_no_data() {
     let before = bucket.proxy.requests().len();
     expect_said(&bucket.run(&["archive", "status", &bucket.place]), 0, "(revision 1)");
     let requests = bucket.proxy.requests().split_off(before);
-    assert!(requests.iter().all(|request| request.is_list() || request.target.contains("/snapshots/")), "{requests:?}");
+    assert!(
+        requests.iter().all(|request| request.is_list() || request.target.contains("/snapshots/")),
+        "{requests:?}"
+    );
 }

@@ -18,23 +18,37 @@ fn each_write_is_one_upload_verification_downloads_nothing_and_a_restore_reads_a
         until_archived(&server);
     }
     eventually("the archive is verified", || {
-        bucket.proxy.requests().iter().skip(before).any(|request| request.target.contains("start-after"))
+        bucket
+            .proxy
+            .requests()
+            .iter()
+            .skip(before)
+            .any(|request| request.target.contains("start-after"))
     });
     server.stop();
 
     let mut requests = bucket.proxy.requests().split_off(before);
     requests.retain(|request| request.method != "HEAD" && !request.is_list());
-    assert!(requests.iter().all(|request| request.method == "PUT" && request.target.contains("/log/")), "{requests:?}");
+    assert!(
+        requests.iter().all(|request| request.method == "PUT" && request.target.contains("/log/")),
+        "{requests:?}"
+    );
     assert_eq!(requests.len(), written.len(), "{requests:?}");
 
     assert_eq!(bucket.restored_keys(), written);
-    assert!(bucket.proxy.requests().iter().any(|request| request.target.contains("continuation-token")));
+    assert!(
+        bucket.proxy.requests().iter().any(|request| request.target.contains("continuation-token"))
+    );
 }
 
 #[test]
 fn the_first_lines_of_the_page_bring_a_store_back_and_set_it_back() {
-    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operations/backup.md")).expect("the page");
-    let lines: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("kvstore ")).take(3).collect();
+    let page = std::fs::read_to_string(
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operations/backup.md"),
+    )
+    .expect("the page");
+    let lines: Vec<_> =
+        page.lines().filter_map(|line| line.strip_prefix("kvstore ")).take(3).collect();
     let bucket = Bucket::new();
     let command = |line: &str, time: &str| {
         let line = line.replace("my-bucket", &bucket.name).replace("2026-12-21T12:00:00Z", time);
@@ -51,7 +65,9 @@ fn the_first_lines_of_the_page_bring_a_store_back_and_set_it_back() {
     server.stop();
     std::fs::remove_dir_all(bucket.path("kvstore-data")).expect("the data is lost");
 
-    for (line, data_dir, key) in [(lines[1], "kvstore-data", "last"), (lines[2], "monday", "order:17")] {
+    for (line, data_dir, key) in
+        [(lines[1], "kvstore-data", "last"), (lines[2], "monday", "order:17")]
+    {
         expect_exit(&run(command(line, &before), b""), 0);
         assert_eq!(keys(&Server::start(&bucket.path(data_dir), &[])), [key]);
     }

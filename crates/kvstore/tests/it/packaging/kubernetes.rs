@@ -1,7 +1,10 @@
 //! The manifest in `examples/kubernetes`, without Kubernetes: its pods are processes on loopback, started in its order and with its variables,
 //! and their names are in a hosts file of their own for as long as its Service would publish them.
 
-#![expect(clippy::indexing_slicing, reason = "a member that the manifest lacks is null, and pods are counted by it")]
+#![expect(
+    clippy::indexing_slicing,
+    reason = "a member that the manifest lacks is null, and pods are counted by it"
+)]
 
 use std::{fs, process::Command};
 
@@ -15,8 +18,7 @@ const MANIFEST: &str = include_str!("../../../../../examples/kubernetes/kvstore.
 /// The value of each key of the Secret.
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 /// Runs a command with the names of `$1/hosts` and no others.
-const WITH_NAMES: &str =
-    r#"mount --bind "$1/hosts" /etc/hosts && mount --bind "$1/nsswitch.conf" /etc/nsswitch.conf && shift && exec "$@""#;
+const WITH_NAMES: &str = r#"mount --bind "$1/hosts" /etc/hosts && mount --bind "$1/nsswitch.conf" /etc/nsswitch.conf && shift && exec "$@""#;
 
 struct StatefulSet {
     spec: Value,
@@ -36,9 +38,18 @@ struct Pod {
 impl StatefulSet {
     fn apply(manifest: &str) -> Self {
         let manifest = manifest.replace(":8000", &format!(":{}", free_port().expect("a port")));
-        let objects: Vec<Value> = manifest.split("\n---\n").map(|object| yaml_serde::from_str(object).expect("YAML")).collect();
-        let spec = objects.iter().find(|object| object["kind"] == "StatefulSet").expect("a StatefulSet")["spec"].clone();
-        let is_governing = |object: &&Value| object["kind"] == "Service" && object["metadata"]["name"] == spec["serviceName"];
+        let objects: Vec<Value> = manifest
+            .split("\n---\n")
+            .map(|object| yaml_serde::from_str(object).expect("YAML"))
+            .collect();
+        let spec = objects
+            .iter()
+            .find(|object| object["kind"] == "StatefulSet")
+            .expect("a StatefulSet")["spec"]
+            .clone();
+        let is_governing = |object: &&Value| {
+            object["kind"] == "Service" && object["metadata"]["name"] == spec["serviceName"]
+        };
         let service = objects.iter().find(is_governing).expect("its Service")["spec"].clone();
         assert_eq!(service["clusterIP"], "None", "only a headless Service gives pods names");
         assert_eq!(service["selector"], spec["template"]["metadata"]["labels"]);
@@ -50,16 +61,27 @@ impl StatefulSet {
 
     /// One turn of the controllers: publishes names, and starts the pods that are missing. Returns how many are ready.
     fn reconcile(&mut self) -> usize {
-        let ready: Vec<bool> = self.pods.iter().map(|pod| pod.as_ref().is_some_and(|pod| self.is_ready(pod))).collect();
+        let ready: Vec<bool> = self
+            .pods
+            .iter()
+            .map(|pod| pod.as_ref().is_some_and(|pod| self.is_ready(pod)))
+            .collect();
         let service = self.spec["serviceName"].as_str().expect("a name");
         let name = |(ordinal, pod): (usize, &Option<Pod>)| {
             let is_published = ready[ordinal] || self.service["publishNotReadyAddresses"] == true;
-            pod.as_ref().filter(|_| is_published).map(|pod| format!("{} kvstore-{ordinal}.{service}\n", pod.address))
+            pod.as_ref()
+                .filter(|_| is_published)
+                .map(|pod| format!("{} kvstore-{ordinal}.{service}\n", pod.address))
         };
         // In place: the pods have this file mounted.
-        fs::write(self.dir.path().join("hosts"), self.pods.iter().enumerate().filter_map(name).collect::<String>()).expect("writable");
+        fs::write(
+            self.dir.path().join("hosts"),
+            self.pods.iter().enumerate().filter_map(name).collect::<String>(),
+        )
+        .expect("writable");
         for ordinal in 0..self.pods.len() {
-            let may_start = self.spec["podManagementPolicy"] == "Parallel" || ready[..ordinal].iter().all(|ready| *ready);
+            let may_start = self.spec["podManagementPolicy"] == "Parallel"
+                || ready[..ordinal].iter().all(|ready| *ready);
             if may_start && self.pods[ordinal].is_none() {
                 self.pods[ordinal] = Some(self.start(ordinal));
             }
@@ -72,17 +94,30 @@ impl StatefulSet {
     }
 
     fn start(&mut self, ordinal: usize) -> Pod {
-        let (name, address) = (format!("kvstore-{ordinal}"), format!("127.0.2.{}", self.addresses.next().expect("an address")));
+        let (name, address) = (
+            format!("kvstore-{ordinal}"),
+            format!("127.0.2.{}", self.addresses.next().expect("an address")),
+        );
         let (container, volume) = (self.container(), self.dir.path().join(&name));
         fs::create_dir_all(volume.join("lost+found")).expect("a directory");
         let mut command = Command::new("unshare");
-        command.args(["--user", "--map-root-user", "--mount", "sh", "-c", WITH_NAMES, "pod"]).arg(self.dir.path());
-        command.arg(env!("CARGO_BIN_EXE_kvstore")).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        command.args(container["args"].as_array().expect("arguments").iter().filter_map(Value::as_str));
+        command
+            .args(["--user", "--map-root-user", "--mount", "sh", "-c", WITH_NAMES, "pod"])
+            .arg(self.dir.path());
+        command
+            .arg(env!("CARGO_BIN_EXE_kvstore"))
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        command.args(
+            container["args"].as_array().expect("arguments").iter().filter_map(Value::as_str),
+        );
         let mount = container["volumeMounts"][0]["mountPath"].as_str().expect("a path");
         for variable in container["env"].as_array().expect("variables") {
             let value = match variable["value"].as_str() {
-                Some(value) => value.replace("$(POD_NAME)", &name).replace("0.0.0.0", &address).replace(mount, &volume.to_string_lossy()),
+                Some(value) => value
+                    .replace("$(POD_NAME)", &name)
+                    .replace("0.0.0.0", &address)
+                    .replace(mount, &volume.to_string_lossy()),
                 None if variable["valueFrom"]["secretKeyRef"].is_object() => SECRET.to_owned(),
                 None => name.clone(),
             };
@@ -92,11 +127,17 @@ impl StatefulSet {
     }
 
     fn probe(&self, pod: &Pod, probe: &str) -> bool {
-        pod.server.http_get(self.container()[probe]["httpGet"]["path"].as_str().expect("a path")).starts_with("HTTP/1.1 200")
+        pod.server
+            .http_get(self.container()[probe]["httpGet"]["path"].as_str().expect("a path"))
+            .starts_with("HTTP/1.1 200")
     }
 
     fn is_ready(&self, pod: &Pod) -> bool {
-        assert!(self.probe(pod, "startupProbe") && self.probe(pod, "livenessProbe"), "the pod would be restarted: {}", pod.server.said());
+        assert!(
+            self.probe(pod, "startupProbe") && self.probe(pod, "livenessProbe"),
+            "the pod would be restarted: {}",
+            pod.server.said()
+        );
         self.probe(pod, "readinessProbe")
     }
 
@@ -117,7 +158,9 @@ fn the_cluster_forms_and_finds_together_again_after_no_pod_was_ready() {
     eventually("all pods are ready", || set.reconcile() == 3);
     eventually("a write", || set.succeeds(0, &["put", "k", "v"]));
     set.pods[1..].fill_with(|| None);
-    eventually("the last pod is not ready", || !set.pods[0].as_ref().is_some_and(|pod| set.is_ready(pod)));
+    eventually("the last pod is not ready", || {
+        !set.pods[0].as_ref().is_some_and(|pod| set.is_ready(pod))
+    });
     eventually("all pods are ready again", || set.reconcile() == 3);
     eventually("a new pod has the write", || set.succeeds(2, &["get", "k"]));
 }
@@ -125,7 +168,9 @@ fn the_cluster_forms_and_finds_together_again_after_no_pod_was_ready() {
 /// What the manifest guards against, which shows that the names of this test do follow readiness.
 #[test]
 fn pods_whose_names_follow_readiness_do_not_find_each_other() {
-    let mut set = StatefulSet::apply(&MANIFEST.replace("publishNotReadyAddresses: true", "publishNotReadyAddresses: false"));
+    let mut set = StatefulSet::apply(
+        &MANIFEST.replace("publishNotReadyAddresses: true", "publishNotReadyAddresses: false"),
+    );
     set.reconcile();
     for ordinal in 0..3 {
         set.pod(ordinal).wait_for("failed to lookup address");

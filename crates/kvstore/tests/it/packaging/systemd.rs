@@ -17,7 +17,10 @@ use crate::support::running::{DEADLINE, kvstore};
 fn in_journal(mut command: Command, journal: &Path) -> Command {
     let file = File::create(journal).expect("a file");
     let metadata = file.metadata().expect("it is there");
-    command.env("JOURNAL_STREAM", format!("{}:{}", metadata.dev(), metadata.ino())).stdin(Stdio::null()).stderr(file);
+    command
+        .env("JOURNAL_STREAM", format!("{}:{}", metadata.dev(), metadata.ino()))
+        .stdin(Stdio::null())
+        .stderr(file);
     command
 }
 
@@ -29,34 +32,59 @@ fn lines_of_the_journal_have_priorities_and_nothing_stands_between_them() {
     let supervisor = UnixDatagram::bind(&socket).expect("a socket");
     supervisor.set_read_timeout(Some(DEADLINE)).expect("a socket takes time-outs");
     let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
-    command.arg(dir.path().join("data")).env("NOTIFY_SOCKET", &socket).env("KVSTORE_NO_SETTING", "1");
+    command
+        .arg(dir.path().join("data"))
+        .env("NOTIFY_SOCKET", &socket)
+        .env("KVSTORE_NO_SETTING", "1");
     let mut server = in_journal(command, &journal).spawn().expect("the server starts");
 
     let mut said = [0; 64];
     let length = supervisor.recv(&mut said).expect("the server says when it is ready");
     assert_eq!(&said[..length], b"READY=1");
     let lines = fs::read_to_string(&journal).expect("text");
-    let address = lines.split("\"address\":\"").nth(1).and_then(|rest| rest.split('"').next()).expect("an address");
+    let address = lines
+        .split("\"address\":\"")
+        .nth(1)
+        .and_then(|rest| rest.split('"').next())
+        .expect("an address");
     std::net::TcpStream::connect(address).expect("a server that is ready takes connections");
     kill_process(Pid::from_child(&server), Signal::TERM).expect("the process is there");
     assert!(server.wait().expect("it ends").success());
 
     let lines = fs::read_to_string(&journal).expect("text");
-    assert!(lines.lines().any(|line| line.starts_with("<4>{") && line.contains("KVSTORE_NO_SETTING")), "{lines}");
-    assert!(lines.lines().any(|line| line.starts_with("<6>{") && line.contains("stopped")), "{lines}");
-    assert!(lines.lines().all(|line| line.get(3..).is_some_and(|rest| rest.starts_with('{') && rest.ends_with('}'))), "{lines}");
+    assert!(
+        lines.lines().any(|line| line.starts_with("<4>{") && line.contains("KVSTORE_NO_SETTING")),
+        "{lines}"
+    );
+    assert!(
+        lines.lines().any(|line| line.starts_with("<6>{") && line.contains("stopped")),
+        "{lines}"
+    );
+    assert!(
+        lines.lines().all(|line| line
+            .get(3..)
+            .is_some_and(|rest| rest.starts_with('{') && rest.ends_with('}'))),
+        "{lines}"
+    );
 }
 
 #[test]
 fn a_start_that_is_refused_is_an_error_of_the_journal() {
     let dir = TempDir::new().expect("a directory");
     let journal = dir.path().join("journal");
-    for (name, value) in [("KVSTORE_MEMORY_MB", "lots"), ("KVSTORE_MEMORY_MB", "1"), ("KVSTORE_DATA_DIR", "/dev/null/x")] {
+    for (name, value) in [
+        ("KVSTORE_MEMORY_MB", "lots"),
+        ("KVSTORE_MEMORY_MB", "1"),
+        ("KVSTORE_DATA_DIR", "/dev/null/x"),
+    ] {
         let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0"]);
         command.env(name, value);
         let status = in_journal(command, &journal).status().expect("it ends");
         assert!(!status.success());
         let lines = fs::read_to_string(&journal).expect("text");
-        assert!(lines.lines().any(|line| line.starts_with("<3>error: ")), "{name}={value} said {lines}");
+        assert!(
+            lines.lines().any(|line| line.starts_with("<3>error: ")),
+            "{name}={value} said {lines}"
+        );
     }
 }

@@ -12,18 +12,21 @@ fn health(server: &Server) -> Value {
 
 fn metric(server: &Server, name: &str) -> f64 {
     let metrics = server.http_get("/metrics");
-    let line = metrics.lines().find_map(|line| line.strip_prefix(&format!("{name} ")).map(str::to_owned));
+    let line =
+        metrics.lines().find_map(|line| line.strip_prefix(&format!("{name} ")).map(str::to_owned));
     line.map_or(0.0, |number| number.parse().expect("a number"))
 }
 
 #[test]
 fn two_servers_share_a_cache_and_outlive_it() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
-    let (database, redis) = (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
+    let (database, redis) =
+        (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
     let dir = TempDir::new().expect("a directory");
     let url = redis.url();
     let environment = [("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", url.as_str())];
-    let start = || Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], &environment);
+    let start =
+        || Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], &environment);
     let (one, other) = (start(), start());
     for server in [&one, &other] {
         server.wait_for("the cache is on");
@@ -41,10 +44,15 @@ fn two_servers_share_a_cache_and_outlive_it() {
         assert_eq!(expect_exit(&other.client(&["get", "k"], b""), 0), value, "without Redis");
     }
     one.wait_for("the cache is off");
-    assert_eq!((&health(&one)["cache"]["state"], &health(&one)["cache"]["mode"]), (&"off".into(), &"fenced".into()));
+    assert_eq!(
+        (&health(&one)["cache"]["state"], &health(&one)["cache"]["mode"]),
+        (&"off".into(), &"fenced".into())
+    );
     assert_eq!(health(&one)["status"], "healthy", "a cache that is off is no illness");
     redis.start_again().expect("Redis starts");
-    eventually("the cache is back", || health(&one)["cache"]["state"] == "on" && health(&other)["cache"]["state"] == "on");
+    eventually("the cache is back", || {
+        health(&one)["cache"]["state"] == "on" && health(&other)["cache"]["state"] == "on"
+    });
     // Health sees an open fence at once; the log tells it at the keeper's next look.
     for server in [&one, &other] {
         eventually("the log says so too", || server.said().matches("the cache is on").count() == 2);
@@ -62,9 +70,12 @@ fn two_servers_share_a_cache_and_outlive_it() {
 #[test]
 fn a_server_without_redis_turns_the_cache_of_another_off() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
-    let (database, redis) = (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
+    let (database, redis) =
+        (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
     let (dir, url) = (TempDir::new().expect("a directory"), redis.url());
-    let start = |environment: &[(&str, &str)]| Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], environment);
+    let start = |environment: &[(&str, &str)]| {
+        Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], environment)
+    };
     let with_redis = [("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", url.as_str())];
     let cached = start(&with_redis);
     expect_exit(&cached.client(&["put", "k", "old"], b""), 0);
@@ -76,11 +87,16 @@ fn a_server_without_redis_turns_the_cache_of_another_off() {
     expect_exit(&plain.client(&["put", "k", "new"], b""), 0);
     assert_eq!(expect_exit(&cached.client(&["get", "k"], b""), 0), "new");
     plain.wait_for("other nodes of this store have a Redis cache");
-    assert!(health(&plain)["cache"].is_null() && !plain.http_get("/metrics").contains("kvstore_cache_"), "it has no cache to tell of");
+    assert!(
+        health(&plain)["cache"].is_null() && !plain.http_get("/metrics").contains("kvstore_cache_"),
+        "it has no cache to tell of"
+    );
     let later = start(&with_redis);
     eventually("the cache stays closed", || health(&later)["cache"]["state"] == "closed");
     plain.stop();
-    eventually("the cache opens", || health(&cached)["cache"]["state"] == "on" && health(&later)["cache"]["state"] == "on");
+    eventually("the cache opens", || {
+        health(&cached)["cache"]["state"] == "on" && health(&later)["cache"]["state"] == "on"
+    });
 }
 
 #[test]
@@ -97,7 +113,8 @@ fn a_redis_url_that_can_not_be_used_ends_the_start() {
 #[test]
 fn the_embedded_store_says_that_it_needs_no_redis() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start_with(&dir.path().join("data"), &[], &[("REDIS_URL", "redis://127.0.0.1:1")]);
+    let server =
+        Server::start_with(&dir.path().join("data"), &[], &[("REDIS_URL", "redis://127.0.0.1:1")]);
     assert!(health(&server)["cache"].is_null());
     assert!(server.stop().contains("REDIS_URL is set and not used"));
 }
@@ -107,5 +124,8 @@ fn the_password_of_redis_is_not_shown() {
     let mut command = kvstore(&["config"]);
     command.env("REDIS_URL", "redis://user:secret@host:6379/1");
     let said = expect_exit(&run(command, b""), 0);
-    assert!(said.contains("redis_url\tredis://user:(hidden)@host:6379/1\tenvironment REDIS_URL"), "{said}");
+    assert!(
+        said.contains("redis_url\tredis://user:(hidden)@host:6379/1\tenvironment REDIS_URL"),
+        "{said}"
+    );
 }

@@ -10,7 +10,8 @@ use tempfile::TempDir;
 
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
-const SERVE: [&str; 6] = ["serve", "--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url"];
+const SERVE: [&str; 6] =
+    ["serve", "--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url"];
 
 fn serve(url: &str) -> Server {
     let mut command = kvstore(&SERVE);
@@ -28,8 +29,14 @@ fn what_one_node_writes_another_reads_and_a_restart_keeps() {
     assert!(second.http_get("/readyz").contains("ready"), "{}", second.said());
     assert!(second.http_get("/kv-store/v1/health/").contains("\"backend\":\"postgres\""));
     let stale = second.http_get("/kv-store/v1/kv/k/?consistency=stale");
-    assert!(stale.contains("200 OK") && !stale.to_lowercase().contains("kv-applied-revision"), "{stale}");
-    assert!(first.http_get("/kv-store/v1/backup/").contains("pg_dump"), "a backup is PostgreSQL's business");
+    assert!(
+        stale.contains("200 OK") && !stale.to_lowercase().contains("kv-applied-revision"),
+        "{stale}"
+    );
+    assert!(
+        first.http_get("/kv-store/v1/backup/").contains("pg_dump"),
+        "a backup is PostgreSQL's business"
+    );
     first.stop();
     second.stop();
     let again = serve(&url);
@@ -40,9 +47,12 @@ fn what_one_node_writes_another_reads_and_a_restart_keeps() {
 #[test]
 fn what_does_not_heal_is_refused_in_a_sentence_that_names_the_setting() {
     let postgres = Postgres::shared().expect("a cluster");
-    let (newer, bare, url) = (database(&postgres), database(&postgres), postgres.database().expect("a database"));
+    let (newer, bare, url) =
+        (database(&postgres), database(&postgres), postgres.database().expect("a database"));
     postgres.sql("postgres", "DROP ROLE IF EXISTS guarded").expect("no role");
-    postgres.sql("postgres", "CREATE ROLE guarded LOGIN PASSWORD 'right-password'").expect("a role");
+    postgres
+        .sql("postgres", "CREATE ROLE guarded LOGIN PASSWORD 'right-password'")
+        .expect("a role");
     serve(&postgres.url(&newer)).stop();
     let later = "INSERT INTO refinery_schema_history SELECT 999, name, applied_on, checksum FROM refinery_schema_history LIMIT 1";
     postgres.sql(&newer, later).expect("a later version");
@@ -52,14 +62,20 @@ fn what_does_not_heal_is_refused_in_a_sentence_that_names_the_setting() {
     // answer lost: kvstore would know of a database that is away, and wait for it.
     std::thread::spawn(move || {
         for stream in other.incoming().flatten() {
-            let _ = std::io::Write::write_all(&mut &stream, b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n");
+            let _ = std::io::Write::write_all(
+                &mut &stream,
+                b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n",
+            );
             let _ = stream.shutdown(std::net::Shutdown::Write);
             let _ = std::io::copy(&mut &stream, &mut std::io::sink());
         }
     });
     let port = postgres.port();
     let cases = [
-        (format!("postgres://guarded:wrong@127.0.0.1:{port}/{bare}"), "password authentication failed"),
+        (
+            format!("postgres://guarded:wrong@127.0.0.1:{port}/{bare}"),
+            "password authentication failed",
+        ),
         (format!("postgres://postgres@127.0.0.1:{port}/missing"), "does not exist"),
         (postgres.url(&newer), "use a newer kvstore"),
         (format!("postgres://guarded:right-password@127.0.0.1:{port}/{bare}"), "kvstore migrate"),
@@ -72,8 +88,14 @@ fn what_does_not_heal_is_refused_in_a_sentence_that_names_the_setting() {
         let output = run(command, b"");
         expect_exit(&output, 2);
         let said = text(&output.stderr);
-        assert!(said.contains(advice) && said.contains("KVSTORE_DATABASE_URL"), "{url} said {said}");
-        assert!(!said.contains("secret-word") && !said.contains("right-password"), "a password is shown: {said}");
+        assert!(
+            said.contains(advice) && said.contains("KVSTORE_DATABASE_URL"),
+            "{url} said {said}"
+        );
+        assert!(
+            !said.contains("secret-word") && !said.contains("right-password"),
+            "a password is shown: {said}"
+        );
     }
     let mut command = kvstore(&SERVE);
     command.args([&url, "--migrate", "check"]);
@@ -91,13 +113,16 @@ fn what_does_not_heal_is_refused_in_a_sentence_that_names_the_setting() {
 fn a_table_is_not_distributed_without_citus() {
     let postgres = Postgres::shared().expect("a cluster");
     let name = database(&postgres);
-    let mut command = kvstore(&["migrate", "--storage", "postgres", "--distribute", "--database-url"]);
+    let mut command =
+        kvstore(&["migrate", "--storage", "postgres", "--distribute", "--database-url"]);
     command.arg(postgres.url(&name));
     let output = run(command, b"");
     expect_exit(&output, 2);
     let said = text(&output.stderr);
     assert!(said.contains("lacks the extension citus") && said.lines().count() == 1, "{said}");
-    let made = postgres.sql(&name, "SELECT count(*) FROM pg_tables WHERE tablename = 'kv'").expect("a count");
+    let made = postgres
+        .sql(&name, "SELECT count(*) FROM pg_tables WHERE tablename = 'kv'")
+        .expect("a count");
     assert_eq!(made, "0", "what is refused makes no tables");
 }
 
@@ -130,14 +155,22 @@ fn the_settings_of_a_database_can_be_given_in_parts_and_are_not_shown() {
         command.envs(environment.iter().copied()).current_dir(dir.path());
         expect_exit(&run(command, b""), 0)
     };
-    for environment in [&[("KVSTORE_DATABASE_URL", "postgres://u:secret-word@h/d")][..], &[("POSTGRES_PASSWORD", "secret-word")]] {
+    for environment in [
+        &[("KVSTORE_DATABASE_URL", "postgres://u:secret-word@h/d")][..],
+        &[("POSTGRES_PASSWORD", "secret-word")],
+    ] {
         let said = shown(environment);
         assert!(said.contains("(hidden)") && !said.contains("secret-word"), "{said}");
     }
     let postgres = Postgres::shared().expect("a cluster");
     let (name, port) = (database(&postgres), postgres.port().to_string());
     let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
-    command.envs([("POSTGRES_DB", &*name), ("POSTGRES_PORT", &*port), ("POSTGRES_USER", "postgres"), ("POSTGRES_HOST", "127.0.0.1")]);
+    command.envs([
+        ("POSTGRES_DB", &*name),
+        ("POSTGRES_PORT", &*port),
+        ("POSTGRES_USER", "postgres"),
+        ("POSTGRES_HOST", "127.0.0.1"),
+    ]);
     let server = Server::start_command(command);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.stop();
@@ -215,7 +248,9 @@ fn a_read_only_database_is_served_and_health_says_so() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
     let server = serve(&postgres.url("postgres"));
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
-    postgres.sql("postgres", "ALTER SYSTEM SET default_transaction_read_only = on").expect("a setting");
+    postgres
+        .sql("postgres", "ALTER SYSTEM SET default_transaction_read_only = on")
+        .expect("a setting");
     postgres.sql("postgres", "SELECT pg_reload_conf()").expect("an answer");
     server.wait_for("the database is read-only");
     let later = serve(&postgres.url("postgres"));
@@ -223,7 +258,12 @@ fn a_read_only_database_is_served_and_health_says_so() {
         assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
         assert!(server.http_get("/readyz").contains("200 OK"), "{}", server.said());
         let health = server.http_get("/kv-store/v1/health/");
-        assert!(health.contains("degraded") && health.contains("\"state\":\"read_only\"") && health.contains("problem"), "{health}");
+        assert!(
+            health.contains("degraded")
+                && health.contains("\"state\":\"read_only\"")
+                && health.contains("problem"),
+            "{health}"
+        );
         let refused = text(&server.client(&["put", "k", "w"], b"").stderr);
         assert!(refused.contains("read-only"), "{refused}");
         server.stop();

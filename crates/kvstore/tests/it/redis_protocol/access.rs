@@ -18,7 +18,10 @@ fn guarded(dir: &TempDir) -> Server {
 
 fn token(server: &Server, arguments: &str) -> String {
     let mut command = kvstore(&["token"]);
-    command.args(arguments.split(' ')).env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", "first-secret");
+    command
+        .args(arguments.split(' '))
+        .env("KVSTORE_URL", &server.url)
+        .env("KVSTORE_TOKEN", "first-secret");
     expect_exit(&run(command, b""), 0).trim().to_owned()
 }
 
@@ -33,7 +36,17 @@ fn nothing_is_served_without_a_token_and_none_is_logged() {
     let dir = TempDir::new().expect("a directory");
     let server = guarded(&dir);
     let mut wire = Wire::to(&server);
-    for command in ["GET k", "SET k 1", "PING", "MULTI", "SELECT 1", "INFO", "SUBSCRIBE a", "EVAL return(1) 0", "HELLO 3"] {
+    for command in [
+        "GET k",
+        "SET k 1",
+        "PING",
+        "MULTI",
+        "SELECT 1",
+        "INFO",
+        "SUBSCRIBE a",
+        "EVAL return(1) 0",
+        "HELLO 3",
+    ] {
         begins(&wire.ask(command), "-NOAUTH");
     }
     for command in ["AUTH wrong", "AUTH other first-secret", "HELLO 3 AUTH default wrong"] {
@@ -42,36 +55,79 @@ fn nothing_is_served_without_a_token_and_none_is_logged() {
     wire.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$20000\r\n").expect("sent");
     begins(&wire.rest(), "-ERR Protocol error");
     let mut wire = Wire::to(&server);
-    let replies = wire.ask(&format!("HELLO 3 AUTH default first-secret; SET k {}; RESET; GET k", "private".repeat(10_000)));
+    let replies = wire.ask(&format!(
+        "HELLO 3 AUTH default first-secret; SET k {}; RESET; GET k",
+        "private".repeat(10_000)
+    ));
     assert!(replies.ends_with("]; +OK; +RESET; -NOAUTH Authentication required."), "{replies}");
     let said = server.stop();
-    assert!(said.contains(r#""command":"set""#) && !said.contains("first-secret") && !said.contains("private"), "{said}");
+    assert!(
+        said.contains(r#""command":"set""#)
+            && !said.contains("first-secret")
+            && !said.contains("private"),
+        "{said}"
+    );
 }
 
 #[test]
 fn a_token_reaches_its_prefixes_alone_until_it_is_revoked() {
     let dir = TempDir::new().expect("a directory");
     let server = guarded(&dir);
-    let secret = token(&server, "create web --rights read,write --prefix web: --prefix db1:w --prefix pubsub:web.");
-    let (mut admin, mut web, mut listener) = (signed_in(&server, "first-secret"), signed_in(&server, &secret), signed_in(&server, &secret));
+    let secret = token(
+        &server,
+        "create web --rights read,write --prefix web: --prefix db1:w --prefix pubsub:web.",
+    );
+    let (mut admin, mut web, mut listener) = (
+        signed_in(&server, "first-secret"),
+        signed_in(&server, &secret),
+        signed_in(&server, &secret),
+    );
     assert_eq!(admin.ask("MSET other 1 web:a 1 db1:w 1 db1:x 1"), "+OK");
-    for command in ["GET other", "MGET web:a other", "MSET web:b 1 other 2", "DEL web:a other", "RENAME web:a other", "COPY other web:b"] {
+    for command in [
+        "GET other",
+        "MGET web:a other",
+        "MSET web:b 1 other 2",
+        "DEL web:a other",
+        "RENAME web:a other",
+        "COPY other web:b",
+    ] {
         begins(&web.ask(command), "-NOPERM");
     }
-    for command in ["TTL other", "WATCH other", "MOVE web:a 2", "PUBLISH news x", "SUBSCRIBE news", "HGETALL other"] {
+    for command in [
+        "TTL other",
+        "WATCH other",
+        "MOVE web:a 2",
+        "PUBLISH news x",
+        "SUBSCRIBE news",
+        "HGETALL other",
+    ] {
         begins(&web.ask(command), "-NOPERM");
     }
     begins(&web.ask(&format!("DEL {}other", "web:a ".repeat(2_000))), "-NOPERM");
-    for command in
-        ["COPY web:a web:a DB 2", "EVAL return(redis.call('GET','other')) 1 other", "EVAL return(redis.call('PUBLISH','news',1)) 0"]
-    {
+    for command in [
+        "COPY web:a web:a DB 2",
+        "EVAL return(redis.call('GET','other')) 1 other",
+        "EVAL return(redis.call('PUBLISH','news',1)) 0",
+    ] {
         begins(&web.ask(command), "-NOPERM");
     }
     assert_eq!(web.eval("return redis.call('KEYS', '*')"), "[web:a]");
-    assert_eq!(web.ask("INFO keyspace"), "# Keyspace\r\ndb0:keys=1,expires=0,avg_ttl=0\r\ndb1:keys=1,expires=0,avg_ttl=0\r\n");
-    begins(&web.eval("redis.call('SET', 'web:b', 1) return redis.pcall('GET', 'other')"), "-NOPERM");
-    begins(&web.ask("UNWATCH; MULTI; SET web:b 1; SET other 2; EXEC"), "+OK; +OK; +QUEUED; +QUEUED; -NOPERM");
-    assert_eq!(web.ask("KEYS *; SCAN 0; DBSIZE; RANDOMKEY; FLUSHDB"), "[web:a]; [0 [web:a]]; :1; web:a; +OK");
+    assert_eq!(
+        web.ask("INFO keyspace"),
+        "# Keyspace\r\ndb0:keys=1,expires=0,avg_ttl=0\r\ndb1:keys=1,expires=0,avg_ttl=0\r\n"
+    );
+    begins(
+        &web.eval("redis.call('SET', 'web:b', 1) return redis.pcall('GET', 'other')"),
+        "-NOPERM",
+    );
+    begins(
+        &web.ask("UNWATCH; MULTI; SET web:b 1; SET other 2; EXEC"),
+        "+OK; +OK; +QUEUED; +QUEUED; -NOPERM",
+    );
+    assert_eq!(
+        web.ask("KEYS *; SCAN 0; DBSIZE; RANDOMKEY; FLUSHDB"),
+        "[web:a]; [0 [web:a]]; :1; web:a; +OK"
+    );
     assert_eq!(admin.ask("MGET other web:a db1:w"), "[1 nil 1]");
     assert_eq!(web.ask("FLUSHALL"), "+OK");
     assert_eq!(admin.ask("MGET other web:a web:b db1:w db1:x"), "[1 nil nil nil 1]");
@@ -95,7 +151,16 @@ fn reading_and_writing_are_rights_of_their_own() {
     let mut writer = signed_in(&server, &token(&server, "create writer --rights write"));
     let mut reader = signed_in(&server, &token(&server, "create reader --rights read"));
     assert_eq!(writer.ask("SET k secret NX; EXPIRE k 100; SET j 1; DEL j"), "+OK; :1; +OK; :1");
-    for command in ["GET k", "GETSET k x", "SET k x GET", "GETDEL k", "INCR n", "APPEND k x", "KEYS *", "RENAME k j"] {
+    for command in [
+        "GET k",
+        "GETSET k x",
+        "SET k x GET",
+        "GETDEL k",
+        "INCR n",
+        "APPEND k x",
+        "KEYS *",
+        "RENAME k j",
+    ] {
         begins(&writer.ask(command), "-NOPERM");
     }
     for command in ["SET k x", "DEL k", "GETEX k PERSIST", "FLUSHDB", "HSET h a b"] {
@@ -110,8 +175,11 @@ fn each_command_counts_for_the_rate_but_multi_and_select() {
     let dir = TempDir::new().expect("a directory");
     let server = guarded(&dir);
     let mut slow = signed_in(&server, &token(&server, "create slow --rights read,write --rate 5"));
-    let replies = slow.pipeline(&[vec![words("INCR n"); 1_000], vec![words("SELECT 1"), words("MULTI")]].concat()).expect("replies");
-    let count = |start: &str| replies.iter().filter(|reply| reply.to_string().starts_with(start)).count();
+    let replies = slow
+        .pipeline(&[vec![words("INCR n"); 1_000], vec![words("SELECT 1"), words("MULTI")]].concat())
+        .expect("replies");
+    let count =
+        |start: &str| replies.iter().filter(|reply| reply.to_string().starts_with(start)).count();
     assert!(count(":") >= 5 && count("-TRYAGAIN") > 500, "{replies:?}");
     assert_eq!((count(":") + count("-TRYAGAIN"), count("+OK")), (1_000, 2));
     assert_eq!(signed_in(&server, "first-secret").ask("GET n"), count(":").to_string());
@@ -119,13 +187,24 @@ fn each_command_counts_for_the_rate_but_multi_and_select() {
 
 #[test]
 fn redis_cli_speaks_tls_with_the_server() {
-    let (dir, authority) = (TempDir::new().expect("a directory"), Authority::new().expect("an authority"));
-    let (certificate, key) = authority.issue(&["127.0.0.1"]).and_then(|issued| issued.write_to(dir.path())).expect("files");
-    let environment = [("KVSTORE_TLS_CERT", certificate.to_str().expect("UTF-8")), ("KVSTORE_TLS_KEY", key.to_str().expect("UTF-8"))];
+    let (dir, authority) =
+        (TempDir::new().expect("a directory"), Authority::new().expect("an authority"));
+    let (certificate, key) = authority
+        .issue(&["127.0.0.1"])
+        .and_then(|issued| issued.write_to(dir.path()))
+        .expect("files");
+    let environment = [
+        ("KVSTORE_TLS_CERT", certificate.to_str().expect("UTF-8")),
+        ("KVSTORE_TLS_KEY", key.to_str().expect("UTF-8")),
+    ];
     let server = Server::start_with(&dir.path().join("data"), &LISTEN, &environment);
     let mut cli = Command::new("redis-cli");
-    cli.args(["-h", "127.0.0.1", "-p", &port(&server).to_string(), "--tls", "--cacert"]).arg(authority.file());
-    assert_eq!(expect_exit(&run(cli, b"SETRANGE k 300000 x\nGET k\nSTRLEN k\n"), 0).replace('\0', ""), "300001\nx\n300001\n");
+    cli.args(["-h", "127.0.0.1", "-p", &port(&server).to_string(), "--tls", "--cacert"])
+        .arg(authority.file());
+    assert_eq!(
+        expect_exit(&run(cli, b"SETRANGE k 300000 x\nGET k\nSTRLEN k\n"), 0).replace('\0', ""),
+        "300001\nx\n300001\n"
+    );
     begins(&Wire::to(&server).ask("PING"), "-ERR this port speaks TLS");
 }
 
@@ -133,10 +212,14 @@ fn redis_cli_speaks_tls_with_the_server() {
 fn listings_end_for_a_prefix_inside_another_database() {
     let dir = TempDir::new().expect("a directory");
     let server = guarded(&dir);
-    let mut app = signed_in(&server, &token(&server, "create app --rights read,write --prefix db1:app:"));
+    let mut app =
+        signed_in(&server, &token(&server, "create app --rights read,write --prefix db1:app:"));
     app.ask("SELECT 1");
     app.fill((0..10_002).map(|number| format!("app:{number}")));
-    assert_eq!(signed_in(&server, "first-secret").ask("KEYS db1:app:*; SCAN 0 MATCH db1:app:*"), "[]; [0 []]");
+    assert_eq!(
+        signed_in(&server, "first-secret").ask("KEYS db1:app:*; SCAN 0 MATCH db1:app:*"),
+        "[]; [0 []]"
+    );
     assert_eq!(app.ask("INFO keyspace"), "# Keyspace\r\ndb1:keys=10002,expires=0,avg_ttl=0\r\n");
     assert_eq!(app.ask("FLUSHALL; DBSIZE"), "+OK; :0");
 }
@@ -146,8 +229,11 @@ fn the_number_of_a_message_grants_no_access_to_its_channel() {
     let dir = TempDir::new().expect("a directory");
     let server = guarded(&dir);
     let secret = token(&server, "create one --rights read,write --prefix pubsub:user:1");
-    let (mut admin, mut publisher, mut subscriber) =
-        (signed_in(&server, "first-secret"), signed_in(&server, &secret), signed_in(&server, &secret));
+    let (mut admin, mut publisher, mut subscriber) = (
+        signed_in(&server, "first-secret"),
+        signed_in(&server, &secret),
+        signed_in(&server, &secret),
+    );
     let replies = publisher.ask("PUBLISH user:1 allowed; PUBLISH user forged");
     begins(&replies, ":0; -NOPERM");
     let mut put = kvstore(&["put", "pubsub:user:1", "forged"]);
@@ -155,7 +241,10 @@ fn the_number_of_a_message_grants_no_access_to_its_channel() {
     let error = text(&run(put, b"").stderr);
     assert!(error.contains(r#"write is missing for "pubsub:user:""#), "{error}");
     subscriber.ask("PSUBSCRIBE *");
-    assert_eq!(admin.ask("PUBLISH other first; PUBLISH user secret; PUBLISH user:1 own"), ":0; :0; :1");
+    assert_eq!(
+        admin.ask("PUBLISH other first; PUBLISH user secret; PUBLISH user:1 own"),
+        ":0; :0; :1"
+    );
     assert_eq!(subscriber.next(), "[pmessage * user:1 own]");
 }
 
@@ -163,9 +252,22 @@ fn the_number_of_a_message_grants_no_access_to_its_channel() {
 fn only_a_token_for_all_keys_flushes_the_scripts() {
     let dir = TempDir::new().expect("a directory");
     let server = guarded(&dir);
-    for (number, (permissions, reply)) in
-        [("read", "-NOPERM"), ("read,write --prefix app:", "-NOPERM"), ("write", "+OK"), ("admin", "+OK")].into_iter().enumerate()
+    for (number, (permissions, reply)) in [
+        ("read", "-NOPERM"),
+        ("read,write --prefix app:", "-NOPERM"),
+        ("write", "+OK"),
+        ("admin", "+OK"),
+    ]
+    .into_iter()
+    .enumerate()
     {
-        begins(&signed_in(&server, &token(&server, &format!("create t{number} --rights {permissions}"))).ask("SCRIPT FLUSH"), reply);
+        begins(
+            &signed_in(
+                &server,
+                &token(&server, &format!("create t{number} --rights {permissions}")),
+            )
+            .ask("SCRIPT FLUSH"),
+            reply,
+        );
     }
 }

@@ -25,8 +25,15 @@ fn nodes_share_keys(servers: &[Server]) {
             scope.spawn(move || {
                 let step = |step: &usize| {
                     begins(&wire.ask("INCR counter"), ":");
-                    let reply = wire.pipeline(&transfer(*step, "from", "to")).expect("replies").pop().expect("one");
-                    assert!(!matches!(&reply, Reply::Line('-', text) if !text.starts_with("TRYAGAIN")), "{reply}");
+                    let reply = wire
+                        .pipeline(&transfer(*step, "from", "to"))
+                        .expect("replies")
+                        .pop()
+                        .expect("one");
+                    assert!(
+                        !matches!(&reply, Reply::Line('-', text) if !text.starts_with("TRYAGAIN")),
+                        "{reply}"
+                    );
                     !matches!(reply, Reply::Line('-', _))
                 };
                 (0..30).filter(step).count()
@@ -36,8 +43,14 @@ fn nodes_share_keys(servers: &[Server]) {
     });
     for server in servers {
         let mut wire = Wire::to(server);
-        assert_eq!(wire.ask("GET counter; GET from; GET to"), format!("{}; -{transfers}; {transfers}", servers.len() * 30));
-        assert_eq!(wire.ask("SET brief 1 PX 50; SET dated 1 PXAT 4102444800001; PEXPIRETIME dated"), "+OK; +OK; :4102444800001");
+        assert_eq!(
+            wire.ask("GET counter; GET from; GET to"),
+            format!("{}; -{transfers}; {transfers}", servers.len() * 30)
+        );
+        assert_eq!(
+            wire.ask("SET brief 1 PX 50; SET dated 1 PXAT 4102444800001; PEXPIRETIME dated"),
+            "+OK; +OK; :4102444800001"
+        );
         eventually("the key expires", || wire.ask("GET brief") == "nil");
     }
 }
@@ -46,12 +59,21 @@ fn nodes_share_keys(servers: &[Server]) {
 /// where there was an election meanwhile.
 fn without_election(servers: &[Server], part: impl Fn()) {
     let terms = || -> Vec<String> {
-        let term = |metrics: String| metrics.lines().find(|line| line.starts_with("kvstore_cluster_term ")).expect("the metric").to_owned();
+        let term = |metrics: String| {
+            metrics
+                .lines()
+                .find(|line| line.starts_with("kvstore_cluster_term "))
+                .expect("the metric")
+                .to_owned()
+        };
         servers.iter().map(|server| term(server.http_get("/metrics"))).collect()
     };
     for tries in 1.. {
         for server in servers {
-            eventually("the node writes", || Wire::to(server).ask("SET ready 1 PX 100001; FLUSHALL; GET ready") == "+OK; +OK; nil");
+            eventually("the node writes", || {
+                Wire::to(server).ask("SET ready 1 PX 100001; FLUSHALL; GET ready")
+                    == "+OK; +OK; nil"
+            });
         }
         let before = terms();
         match catch_unwind(AssertUnwindSafe(&part)) {
@@ -74,47 +96,79 @@ fn pipelined_commands_do_not_conflict(servers: &[Server]) {
     };
     let is_running = AtomicBool::new(true);
     let competitor = |mut wire: Wire| {
-        (0..).take_while(|_| is_running.load(Ordering::Relaxed)).inspect(|_: &usize| begins(&wire.ask("INCR hits"), ":")).count()
+        (0..)
+            .take_while(|_| is_running.load(Ordering::Relaxed))
+            .inspect(|_: &usize| begins(&wire.ask("INCR hits"), ":"))
+            .count()
     };
     let increments: usize = thread::scope(|scope| {
-        let competitors: Vec<_> = servers.iter().cycle().take(12).map(Wire::to).map(|wire| scope.spawn(|| competitor(wire))).collect();
-        let limiters: Vec<_> = servers.iter().map(Wire::to).enumerate().map(|client| scope.spawn(move || limiter(client))).collect();
+        let competitors: Vec<_> = servers
+            .iter()
+            .cycle()
+            .take(12)
+            .map(Wire::to)
+            .map(|wire| scope.spawn(|| competitor(wire)))
+            .collect();
+        let limiters: Vec<_> = servers
+            .iter()
+            .map(Wire::to)
+            .enumerate()
+            .map(|client| scope.spawn(move || limiter(client)))
+            .collect();
         let failures = limiters.into_iter().filter_map(|limiter| limiter.join().err()).count();
         is_running.store(false, Ordering::Relaxed);
         assert_eq!(failures, 0);
         competitors.into_iter().map(|competitor| competitor.join().expect("a client")).sum()
     });
-    servers.iter().for_each(|server| assert_eq!(Wire::to(server).ask("GET hits"), (increments + servers.len() * ROUNDS).to_string()));
+    servers.iter().for_each(|server| {
+        assert_eq!(
+            Wire::to(server).ask("GET hits"),
+            (increments + servers.len() * ROUNDS).to_string()
+        )
+    });
 }
 
 /// Two keys always have the sum 0. One node changes both, while the other nodes read them in transactions.
 fn read_only_transactions_see_one_snapshot(servers: &[Server]) {
-    let (mut writer, readers) = (Wire::to(servers.first().expect("a node")), servers.iter().skip(1));
+    let (mut writer, readers) =
+        (Wire::to(servers.first().expect("a node")), servers.iter().skip(1));
     assert_eq!(writer.ask("MSET plus 0 minus 0"), "+OK");
     let sum = "EVAL_RO return(redis.call('GET','plus')+redis.call('GET','minus'))";
     thread::scope(|scope| {
-        let writing = scope.spawn(|| (1..100).for_each(|number| drop(writer.ask(&format!("MSET plus {number} minus -{number}")))));
+        let writing = scope.spawn(|| {
+            (1..100)
+                .for_each(|number| drop(writer.ask(&format!("MSET plus {number} minus -{number}"))))
+        });
         let mut readers: Vec<Wire> = readers.map(Wire::to).collect();
         while !writing.is_finished() {
-            readers.iter_mut().for_each(|reader| assert_eq!(reader.ask(&format!("{sum} 2 plus minus; {sum} 0")), ":0; :0"));
+            readers.iter_mut().for_each(|reader| {
+                assert_eq!(reader.ask(&format!("{sum} 2 plus minus; {sum} 0")), ":0; :0")
+            });
         }
     });
 }
 
 fn messages_reach_all_nodes(servers: &[Server]) {
-    eventually("no subscriber is left", || servers.iter().all(|server| Wire::to(server).ask("PUBSUB NUMSUB news") == "[news :0]"));
+    eventually("no subscriber is left", || {
+        servers.iter().all(|server| Wire::to(server).ask("PUBSUB NUMSUB news") == "[news :0]")
+    });
     let mut subscribers: Vec<Wire> = servers.iter().map(Wire::to).collect();
-    subscribers.iter_mut().for_each(|subscriber| assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news :1]"));
+    subscribers
+        .iter_mut()
+        .for_each(|subscriber| assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news :1]"));
     for (node, server) in servers.iter().enumerate() {
         assert_eq!(Wire::to(server).ask(&format!("PUBLISH news {node}")), ":1");
-        subscribers.iter_mut().for_each(|subscriber| assert_eq!(subscriber.next(), format!("[message news {node}]")));
+        subscribers
+            .iter_mut()
+            .for_each(|subscriber| assert_eq!(subscriber.next(), format!("[message news {node}]")));
     }
 }
 
 #[test]
 fn any_node_of_a_cluster_serves_and_says_when_there_is_no_leader() {
     let nodes = Nodes::new(3);
-    let mut servers: Vec<Server> = (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
+    let mut servers: Vec<Server> =
+        (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
     without_election(&servers, || nodes_share_keys(&servers));
     without_election(&servers, || messages_reach_all_nodes(&servers));
     for (server, seed) in servers.iter().zip(10..) {
@@ -130,13 +184,20 @@ fn any_node_of_a_cluster_serves_and_says_when_there_is_no_leader() {
 #[test]
 fn pipelined_writes_and_read_only_transactions_do_not_fail_under_contention_in_a_cluster() {
     let nodes = Nodes::new(3);
-    let servers: Vec<Server> = (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
+    let servers: Vec<Server> =
+        (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
     without_election(&servers, || pipelined_commands_do_not_conflict(&servers));
     without_election(&servers, || read_only_transactions_see_one_snapshot(&servers));
 }
 
 fn serve_postgres(url: &str) -> Server {
-    Server::start_command(kvstore(&[&["serve", "--storage", "postgres", "--listen", ":0", "--database-url", url], &LISTEN[..]].concat()))
+    Server::start_command(kvstore(
+        &[
+            &["serve", "--storage", "postgres", "--listen", ":0", "--database-url", url],
+            &LISTEN[..],
+        ]
+        .concat(),
+    ))
 }
 
 #[test]
@@ -145,7 +206,9 @@ fn a_read_only_database_serves_transactions_that_only_read() {
     let server = serve_postgres(&postgres.url("postgres"));
     let mut wire = Wire::to(&server);
     assert_eq!(wire.ask("MSET a 1 b 2"), "+OK");
-    postgres.sql("postgres", "ALTER SYSTEM SET default_transaction_read_only = on").expect("a setting");
+    postgres
+        .sql("postgres", "ALTER SYSTEM SET default_transaction_read_only = on")
+        .expect("a setting");
     postgres.sql("postgres", "SELECT pg_reload_conf()").expect("a result");
     server.wait_for("the database is read-only");
     begins(&wire.ask("SET a 3"), "-READONLY");
@@ -163,6 +226,13 @@ fn nodes_over_postgresql_serve_all_but_messages() {
     read_only_transactions_see_one_snapshot(&servers);
     let [first, _] = &servers;
     begins(&Wire::to(first).ask("PUBLISH news x"), "-ERR PUBLISH needs the embedded store");
-    assert_eq!(Wire::to(first).pipeline(&[words("SUBSCRIBE news")]).expect("a reply").remove(0).to_string(), "[subscribe news :1]");
+    assert_eq!(
+        Wire::to(first)
+            .pipeline(&[words("SUBSCRIBE news")])
+            .expect("a reply")
+            .remove(0)
+            .to_string(),
+        "[subscribe news :1]"
+    );
     super::differential::compare_without(port(first), "2", 20, 2_000, Some("PUBLISH"));
 }

@@ -14,7 +14,10 @@ fn what_is_not_the_protocol_ends_its_connection_after_the_replies_before_it() {
         (b"*1\r\n$2147483648\r\n", "-ERR Protocol error: invalid bulk length"),
         (b"*2147483647\r\n", "-ERR Protocol error: invalid multibulk length"),
         (b"*1\r\n:1\r\n", "-ERR Protocol error: expected '$', got ':'"),
-        (b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\n\xc3\xa9\r\n", "-ERR Protocol error: invalid bulk length"),
+        (
+            b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\n\xc3\xa9\r\n",
+            "-ERR Protocol error: invalid bulk length",
+        ),
         (b"SET k \"open\r\n", "-ERR Protocol error: unbalanced quotes in request"),
         (&endless, "-ERR Protocol error: too big inline request"),
     ];
@@ -24,7 +27,11 @@ fn what_is_not_the_protocol_ends_its_connection_after_the_replies_before_it() {
         begins(&wire.next(), ":");
         begins(&wire.rest(), error);
     }
-    for request in ["POST / HTTP/1.1\r\nHost: a\r\n\r\nSET k page\r\n", "GET /k HTTP/1.1\r\n\r\n", "Host: a\r\nSET k page\r\n"] {
+    for request in [
+        "POST / HTTP/1.1\r\nHost: a\r\n\r\nSET k page\r\n",
+        "GET /k HTTP/1.1\r\n\r\n",
+        "Host: a\r\nSET k page\r\n",
+    ] {
         let mut wire = Wire::to(&server);
         wire.send(request.as_bytes()).expect("sent");
         assert_eq!(wire.rest(), "", "{request}");
@@ -37,7 +44,12 @@ fn what_is_not_the_protocol_ends_its_connection_after_the_replies_before_it() {
 fn commands_are_taken_a_byte_at_a_time() {
     let (server, _dir) = start(&[]);
     let (mut wire, mut other) = (Wire::to(&server), Wire::to(&server));
-    for byte in [encode(&[words("SET k value"), words("APPEND k s")]), b"get 'k'\r\nQUIT\nSET k late\n".to_vec()].concat() {
+    for byte in [
+        encode(&[words("SET k value"), words("APPEND k s")]),
+        b"get 'k'\r\nQUIT\nSET k late\n".to_vec(),
+    ]
+    .concat()
+    {
         // The server may close after QUIT.
         let _ = wire.send(&[byte]);
         assert_eq!(other.ask("PING"), "+PONG");
@@ -52,10 +64,14 @@ fn a_million_commands_without_a_read_stop_no_other_client_and_are_all_answered()
     let (mut wire, mut other) = (Wire::to(&server), Wire::to(&server));
     let value = "v".repeat(100);
     wire.ask(&format!("SET k {value}"));
-    wire.send(&encode(&[words("GET k")]).repeat(1_000_000)).expect("the server reads while its replies wait");
+    wire.send(&encode(&[words("GET k")]).repeat(1_000_000))
+        .expect("the server reads while its replies wait");
     assert_eq!(other.ask("SET other 1; GET other"), "+OK; 1");
     wire.send(b"QUIT\r\n").expect("sent");
-    assert!(wire.rest() == format!("$100\r\n{value}\r\n").repeat(1_000_000) + "+OK\r\n", "replies are missing");
+    assert!(
+        wire.rest() == format!("$100\r\n{value}\r\n").repeat(1_000_000) + "+OK\r\n",
+        "replies are missing"
+    );
 }
 
 #[test]
@@ -73,22 +89,47 @@ fn keys_and_values_past_their_limits_are_refused_one_by_one() {
     let mut wire = Wire::to(&server);
     let (longest, too_long, large) = ("é".repeat(255), "k".repeat(256), "v".repeat(200_000));
     let refused = "-ERR the key has 256 bytes; a key has 1 to 255 characters in this database";
-    assert_eq!(wire.ask(&format!("SET {longest} 1; SET {too_long} 1; MSET a 1 {too_long} 2")), format!("+OK; {refused}; {refused}"));
-    assert_eq!(wire.ask(&format!("GET {longest}; GET {too_long}; GET a")), format!("1; {refused}; nil"));
+    assert_eq!(
+        wire.ask(&format!("SET {longest} 1; SET {too_long} 1; MSET a 1 {too_long} 2")),
+        format!("+OK; {refused}; {refused}")
+    );
+    assert_eq!(
+        wire.ask(&format!("GET {longest}; GET {too_long}; GET a")),
+        format!("1; {refused}; nil")
+    );
     begins(&wire.call(&[b"SET", b"", b"1"]).to_string(), "-ERR the key has 0 bytes");
     let replies = wire.ask(&format!("SET a 1; SET b {large}v; SET c {large}"));
-    assert_eq!(replies, "+OK; -ERR the value has 200001 bytes; the limit is 200000 (max_value_bytes); +OK");
+    assert_eq!(
+        replies,
+        "+OK; -ERR the value has 200001 bytes; the limit is 200000 (max_value_bytes); +OK"
+    );
     assert!(wire.ask("GET a; GET c; GET b; MGET c a") == format!("1; {large}; nil; [{large} 1]"));
     begins(&wire.ask("SETRANGE a 9000000000000 x"), "-ERR string exceeds maximum allowed size");
     begins(&wire.ask("SCAN 12345"), "-ERR invalid cursor");
     begins(&wire.ask("LPUSH list a"), "-ERR unknown command 'LPUSH'");
 
     let names = |count: usize| (0..count).map(|number| format!("many:{number}").into_bytes());
-    let mset = [b"MSET".to_vec()].into_iter().chain(names(10_000).flat_map(|name| [name, b"1".into()])).collect();
-    let [mget, too_many, del] =
-        [("MGET", 2_500), ("MGET", 20_001), ("DEL", 10_001)].map(|(name, count)| [words(name), names(count).collect()].concat());
-    let replies = wire.pipeline(&[mset, mget, too_many, words("MULTI"), del, words("EXEC"), words("EXISTS many:0")]).expect("replies");
-    let too_many = ["-ERR the command has too many arguments; send fewer at a time", "-ERR a transaction takes at most 10000 keys"];
+    let mset = [b"MSET".to_vec()]
+        .into_iter()
+        .chain(names(10_000).flat_map(|name| [name, b"1".into()]))
+        .collect();
+    let [mget, too_many, del] = [("MGET", 2_500), ("MGET", 20_001), ("DEL", 10_001)]
+        .map(|(name, count)| [words(name), names(count).collect()].concat());
+    let replies = wire
+        .pipeline(&[
+            mset,
+            mget,
+            too_many,
+            words("MULTI"),
+            del,
+            words("EXEC"),
+            words("EXISTS many:0"),
+        ])
+        .expect("replies");
+    let too_many = [
+        "-ERR the command has too many arguments; send fewer at a time",
+        "-ERR a transaction takes at most 10000 keys",
+    ];
     let ones = Reply::List('*', vec![Reply::Bulk(b"1".into()); 2_500]).to_string();
     assert_eq!(
         replies.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -101,14 +142,29 @@ fn a_full_disk_refuses_writes_with_oom_and_takes_deletes() {
     let (server, dir) = start(&[]);
     assert_eq!(Wire::to(&server).ask("MSET a 1 b 2"), "+OK");
     server.stop();
-    let server = Server::start(&dir.path().join("data"), &["--redis-listen", ":0", "--free-space-floor-mb", "1000000000"]);
+    let server = Server::start(
+        &dir.path().join("data"),
+        &["--redis-listen", ":0", "--free-space-floor-mb", "1000000000"],
+    );
     let mut wire = Wire::to(&server);
-    let replies =
-        wire.pipeline(&["SET c 1", "DEL a", "INCR b", "MULTI", "DEL b", "SET c 1", "EXEC", "MGET a b c"].map(words)).expect("replies");
-    let firsts: Vec<_> =
-        replies.iter().map(|reply| reply.to_string().replace("-OOM ", "-OOM\n").lines().take(1).collect::<String>()).collect();
+    let replies = wire
+        .pipeline(
+            &["SET c 1", "DEL a", "INCR b", "MULTI", "DEL b", "SET c 1", "EXEC", "MGET a b c"]
+                .map(words),
+        )
+        .expect("replies");
+    let firsts: Vec<_> = replies
+        .iter()
+        .map(|reply| {
+            reply.to_string().replace("-OOM ", "-OOM\n").lines().take(1).collect::<String>()
+        })
+        .collect();
     assert_eq!(firsts, ["-OOM", ":1", "-OOM", "+OK", "+QUEUED", "+QUEUED", "-OOM", "[nil 2 nil]"]);
-    assert_eq!(wire.ask("MULTI; GET a; GET b; EXEC; DEL x y"), "+OK; +QUEUED; +QUEUED; [nil 2]; :0", "what writes nothing needs no room");
+    assert_eq!(
+        wire.ask("MULTI; GET a; GET b; EXEC; DEL x y"),
+        "+OK; +QUEUED; +QUEUED; [nil 2]; :0",
+        "what writes nothing needs no room"
+    );
     assert_eq!(wire.ask("FLUSHDB; DBSIZE"), "+OK; :0");
 }
 
@@ -116,12 +172,17 @@ fn a_full_disk_refuses_writes_with_oom_and_takes_deletes() {
 fn the_listener_needs_a_token_off_loopback_and_a_free_address() {
     let (server, dir) = start(&[]);
     let serve = |address: &str| {
-        let mut command = kvstore(&["serve", "--listen", ":0", "--redis-listen", address, "--data-dir"]);
+        let mut command =
+            kvstore(&["serve", "--listen", ":0", "--redis-listen", address, "--data-dir"]);
         command.arg(dir.path().join("other"));
         run(command, b"")
     };
     let exposed = serve("0.0.0.0:0");
-    assert!(!exposed.status.success() && text(&exposed.stderr).contains("without a token"), "{}", text(&exposed.stderr));
+    assert!(
+        !exposed.status.success() && text(&exposed.stderr).contains("without a token"),
+        "{}",
+        text(&exposed.stderr)
+    );
     let taken = serve(&format!(":{}", port(&server)));
     expect_exit(&taken, 6);
     assert!(text(&taken.stderr).contains("--redis-listen"), "{}", text(&taken.stderr));
@@ -131,11 +192,17 @@ fn the_listener_needs_a_token_off_loopback_and_a_free_address() {
 fn idle_connections_give_way_and_subscribers_do_not() {
     let (server, _dir) = start(&["--max-connections", "2"]);
     let (mut subscriber, mut idle) = (Wire::to(&server), Wire::to(&server));
-    assert_eq!((subscriber.ask("SUBSCRIBE news"), idle.ask("PING")), ("[subscribe news :1]".into(), "+PONG".into()));
+    assert_eq!(
+        (subscriber.ask("SUBSCRIBE news"), idle.ask("PING")),
+        ("[subscribe news :1]".into(), "+PONG".into())
+    );
     // The first may come before the idle one has noted that it is idle.
     let mut newcomer = None;
     crate::support::running::eventually("a newcomer gets a place", || {
-        newcomer.insert(Wire::to(&server)).pipeline(&[words("PING")]).is_ok_and(|replies| replies == [Reply::Line('+', "PONG".into())])
+        newcomer
+            .insert(Wire::to(&server))
+            .pipeline(&[words("PING")])
+            .is_ok_and(|replies| replies == [Reply::Line('+', "PONG".into())])
     });
     assert_eq!(idle.rest(), "");
     assert_eq!(newcomer.expect("one").ask("PUBLISH news hi"), ":1");

@@ -28,15 +28,21 @@ fn scripts_with_undeclared_keys_do_not_starve() {
 #[test]
 fn a_conflict_on_one_key_fails_no_command_of_a_pipeline() {
     let (server, _dir) = start(&[]);
-    let (mut wire, pipeline) =
-        (Wire::to(&server), format!("SET own 1; INCR hits; EXPIRE hits 600{}", "; SETRANGE large 1999999 x".repeat(20)));
+    let (mut wire, pipeline) = (
+        Wire::to(&server),
+        format!("SET own 1; INCR hits; EXPIRE hits 600{}", "; SETRANGE large 1999999 x".repeat(20)),
+    );
     let put = b"PUT /kv-store/v1/kv/hits/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 11\r\n\r\n{\"value\":5}";
     let mut writers = [(); 4].map(|()| BufReader::new(server.connect()));
     thread::scope(|scope| {
         let pipelining = scope.spawn(|| {
             for _ in 0..8 {
                 let replies = wire.ask(&pipeline);
-                assert!(replies.starts_with("+OK; :") && replies.ends_with(&format!("; :1{}", "; :2000000".repeat(20))), "{replies}");
+                assert!(
+                    replies.starts_with("+OK; :")
+                        && replies.ends_with(&format!("; :1{}", "; :2000000".repeat(20))),
+                    "{replies}"
+                );
             }
         });
         writers.iter_mut().for_each(|writer| writer.get_mut().write_all(put).expect("sent"));
@@ -53,7 +59,12 @@ fn a_conflict_on_one_key_fails_no_command_of_a_pipeline() {
 fn send_in_order<const N: usize>(server: &Server, commands: [Words; N]) -> [Wire; N] {
     let in_flight = || {
         let metrics = server.http_get("/metrics");
-        metrics.lines().find_map(|line| line.strip_prefix("kvstore_requests_in_flight ")?.parse::<usize>().ok()).expect("the metric")
+        metrics
+            .lines()
+            .find_map(|line| {
+                line.strip_prefix("kvstore_requests_in_flight ")?.parse::<usize>().ok()
+            })
+            .expect("the metric")
     };
     let mut expected = in_flight();
     commands.map(|command| {
@@ -69,9 +80,19 @@ fn send_in_order<const N: usize>(server: &Server, commands: [Words; N]) -> [Wire
 fn a_slow_script_delays_only_its_own_keys() {
     let (server, _dir) = start(&[]);
     let endless = |keys| script("while true do end", keys);
-    let commands = [endless(&["a", "b", "c"]), words("MSET a 1 c 1"), endless(&["a"]), words("SET b 1"), words("INCR c")];
-    let [mut holder, mut before, mut slow, mut unrelated, mut related] = send_in_order(&server, commands);
-    assert_eq!([holder.next(), before.next(), unrelated.next(), related.next()], [TOO_LONG, "+OK", "+OK", ":2"]);
+    let commands = [
+        endless(&["a", "b", "c"]),
+        words("MSET a 1 c 1"),
+        endless(&["a"]),
+        words("SET b 1"),
+        words("INCR c"),
+    ];
+    let [mut holder, mut before, mut slow, mut unrelated, mut related] =
+        send_in_order(&server, commands);
+    assert_eq!(
+        [holder.next(), before.next(), unrelated.next(), related.next()],
+        [TOO_LONG, "+OK", "+OK", ":2"]
+    );
     assert_eq!(holder.ask("MGET b c"), "[1 2]");
     assert!(!slow.has_reply(), "the other keys were written only after the script had ended");
 }

@@ -15,28 +15,43 @@ const SKEW_SECONDS_MAX: i64 = 400;
 const ABSOLUTE_SECONDS_MIN: i64 = 4_000_000_000;
 
 fn name(command: &Words) -> String {
-    let word = |index: usize| String::from_utf8_lossy(command.get(index).map_or(&[], Vec::as_slice)).into_owned();
+    let word = |index: usize| {
+        String::from_utf8_lossy(command.get(index).map_or(&[], Vec::as_slice)).into_owned()
+    };
     if word(0).starts_with("EVAL") { word(3) } else { word(0) }
 }
 
 fn is_same(name: &str, ours: &Reply, theirs: &Reply) -> bool {
     match (name, ours, theirs) {
-        ("TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME", Reply::Line(':', ours), Reply::Line(':', theirs)) if !theirs.starts_with('-') => {
-            let (ours, theirs): (i64, i64) = (ours.parse().expect("a number"), theirs.parse().expect("a number"));
+        (
+            "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME",
+            Reply::Line(':', ours),
+            Reply::Line(':', theirs),
+        ) if !theirs.starts_with('-') => {
+            let (ours, theirs): (i64, i64) =
+                (ours.parse().expect("a number"), theirs.parse().expect("a number"));
             let unit = if name.starts_with('P') { 1_000 } else { 1 };
-            ours == theirs || (theirs < ABSOLUTE_SECONDS_MIN * unit && (ours - theirs).abs() < SKEW_SECONDS_MAX * unit)
+            ours == theirs
+                || (theirs < ABSOLUTE_SECONDS_MIN * unit
+                    && (ours - theirs).abs() < SKEW_SECONDS_MAX * unit)
         }
         // 2^63 as a script's result, which Redis casts as its processor does.
-        ("INCR" | "DECR" | "INCRBY" | "DECRBY" | "HINCRBY", Reply::Line(':', ours), Reply::Line(':', theirs)) => {
-            ours == theirs || (ours.parse(), theirs.parse()) == (Ok(i64::MAX), Ok(i64::MIN))
-        }
+        (
+            "INCR" | "DECR" | "INCRBY" | "DECRBY" | "HINCRBY",
+            Reply::Line(':', ours),
+            Reply::Line(':', theirs),
+        ) => ours == theirs || (ours.parse(), theirs.parse()) == (Ok(i64::MAX), Ok(i64::MIN)),
         (_, Reply::List(our_kind, ours), Reply::List(their_kind, theirs)) => {
             let (mut ours, mut theirs) = (ours.clone(), theirs.clone());
-            if matches!(name, "KEYS" | "SCAN") && ours.iter().all(|name| matches!(name, Reply::Bulk(_))) {
+            if matches!(name, "KEYS" | "SCAN")
+                && ours.iter().all(|name| matches!(name, Reply::Bulk(_)))
+            {
                 ours.sort();
                 theirs.sort();
             }
-            our_kind == their_kind && ours.len() == theirs.len() && ours.iter().zip(&theirs).all(|(a, b)| is_same(name, a, b))
+            our_kind == their_kind
+                && ours.len() == theirs.len()
+                && ours.iter().zip(&theirs).all(|(a, b)| is_same(name, a, b))
         }
         _ => ours == theirs,
     }
@@ -48,10 +63,17 @@ pub(super) fn compare(our_port: u16, version: &str, seed: u64, commands: usize) 
 }
 
 /// The same without a command that the backend lacks.
-pub(super) fn compare_without(our_port: u16, version: &str, seed: u64, commands: usize, lacking: Option<&str>) {
+pub(super) fn compare_without(
+    our_port: u16,
+    version: &str,
+    seed: u64,
+    commands: usize,
+    lacking: Option<&str>,
+) {
     // In its compact encoding, Redis keeps the fields of a hash in the order in which they were added.
     let redis = Redis::start(&["--hash-max-listpack-value", "1024"]).expect("Redis");
-    let (mut ours, mut theirs, mut generator) = (Wire::at(our_port), Wire::at(redis.port()), Generator::new(seed));
+    let (mut ours, mut theirs, mut generator) =
+        (Wire::at(our_port), Wire::at(redis.port()), Generator::new(seed));
     let reset = format!("HELLO {version}; DISCARD; SELECT 0; FLUSHALL");
     let (mut sent, mut queued, mut differences) = (0, Vec::new(), BTreeMap::new());
     let mut is_diverged = true;
@@ -62,13 +84,21 @@ pub(super) fn compare_without(our_port: u16, version: &str, seed: u64, commands:
         if std::mem::take(&mut is_diverged) {
             let _ = (ours.ask(&reset), theirs.ask(&reset));
         }
-        let pipeline: Vec<Words> =
-            (0..=round % 60).flat_map(|_| generator.step()).filter(|command| Some(&*name(command)) != lacking).collect();
-        let replies = ours.pipeline(&pipeline).expect("our replies").into_iter().zip(theirs.pipeline(&pipeline).expect("Redis's replies"));
+        let pipeline: Vec<Words> = (0..=round % 60)
+            .flat_map(|_| generator.step())
+            .filter(|command| Some(&*name(command)) != lacking)
+            .collect();
+        let replies = ours
+            .pipeline(&pipeline)
+            .expect("our replies")
+            .into_iter()
+            .zip(theirs.pipeline(&pipeline).expect("Redis's replies"));
         sent += pipeline.len();
         for (command, (ours, theirs)) in pipeline.iter().zip(replies) {
             let pairs = match (command.first().map(Vec::as_slice), ours, theirs) {
-                (Some(b"EXEC"), Reply::List(_, ours), Reply::List(_, theirs)) if ours.len() == theirs.len() => {
+                (Some(b"EXEC"), Reply::List(_, ours), Reply::List(_, theirs))
+                    if ours.len() == theirs.len() =>
+                {
                     queued.drain(..).zip(ours.into_iter().zip(theirs)).collect()
                 }
                 (first, ours, theirs) => {
@@ -79,15 +109,25 @@ pub(super) fn compare_without(our_port: u16, version: &str, seed: u64, commands:
                     vec![(command.clone(), (ours, theirs))]
                 }
             };
-            if let Some((command, (ours, theirs))) = pairs.iter().find(|(command, (ours, theirs))| !is_same(&name(command), ours, theirs)) {
-                let shown: Vec<_> = command.iter().map(|word| word.escape_ascii().to_string()).collect();
-                differences.entry(name(command)).or_insert_with(|| format!("{shown:?}: {ours:?}, Redis {theirs:?}"));
+            if let Some((command, (ours, theirs))) = pairs
+                .iter()
+                .find(|(command, (ours, theirs))| !is_same(&name(command), ours, theirs))
+            {
+                let shown: Vec<_> =
+                    command.iter().map(|word| word.escape_ascii().to_string()).collect();
+                differences
+                    .entry(name(command))
+                    .or_insert_with(|| format!("{shown:?}: {ours:?}, Redis {theirs:?}"));
                 is_diverged = true;
                 break;
             }
         }
     }
-    assert!(differences.is_empty(), "with the seed {seed}:\n{}", differences.into_values().collect::<Vec<_>>().join("\n"));
+    assert!(
+        differences.is_empty(),
+        "with the seed {seed}:\n{}",
+        differences.into_values().collect::<Vec<_>>().join("\n")
+    );
 }
 
 #[test]
@@ -161,8 +201,12 @@ fn conversations_and_scripts_are_answered_as_redis_answers_them() {
     let ((server, _dir), redis) = (start(&[]), Redis::start(&[]).expect("Redis"));
     let mut differences = Vec::new();
     for version in ["HELLO 2", "HELLO 3"] {
-        let scripts = SCRIPTS.iter().map(|script| (vec![vec![b"EVAL".to_vec(), script.as_bytes().into(), b"0".into()]], 0));
-        let lines = CONVERSATIONS.iter().map(|line| (line.replace('+', "").split("; ").map(words).collect(), line.matches('+').count()));
+        let scripts = SCRIPTS
+            .iter()
+            .map(|script| (vec![vec![b"EVAL".to_vec(), script.as_bytes().into(), b"0".into()]], 0));
+        let lines = CONVERSATIONS.iter().map(|line| {
+            (line.replace('+', "").split("; ").map(words).collect(), line.matches('+').count())
+        });
         for (commands, more) in lines.chain(scripts) {
             let [ours, theirs] = [port(&server), redis.port()].map(|port| {
                 let mut wire = Wire::at(port);
@@ -171,7 +215,12 @@ fn conversations_and_scripts_are_answered_as_redis_answers_them() {
                 replies.extend((0..more).map(|_| wire.read().expect("a reply")));
                 replies
             });
-            differences.extend(ours.iter().zip(&theirs).filter(|(a, b)| a != b).map(|(a, b)| format!("{version}: {a:?}, Redis {b:?}")));
+            differences.extend(
+                ours.iter()
+                    .zip(&theirs)
+                    .filter(|(a, b)| a != b)
+                    .map(|(a, b)| format!("{version}: {a:?}, Redis {b:?}")),
+            );
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));

@@ -16,10 +16,17 @@ fn a_run_of_writes_is_one_commit() {
     let mut wire = Wire::to(&server);
     let groups = || {
         let metrics = server.http_get("/metrics");
-        metrics.lines().find_map(|line| line.strip_prefix("kvstore_committer_groups_total ")?.parse::<u64>().ok()).expect("the metric")
+        metrics
+            .lines()
+            .find_map(|line| {
+                line.strip_prefix("kvstore_committer_groups_total ")?.parse::<u64>().ok()
+            })
+            .expect("the metric")
     };
     let sets = (0..16).map(|number| format!("SET k{number} v")).collect::<Vec<_>>().join("; ");
-    for pipeline in [&*sets, "INCR n; EXPIRE n 100 NX", "SET a 1 NX; DEL k1; HSET h f v; RENAME a b"] {
+    for pipeline in
+        [&*sets, "INCR n; EXPIRE n 100 NX", "SET a 1 NX; DEL k1; HSET h f v; RENAME a b"]
+    {
         let before = groups();
         assert!(!wire.ask(pipeline).contains('-'), "{pipeline}");
         eventually("the commit is counted", || groups() > before);
@@ -38,7 +45,8 @@ pub(super) fn transfer(way: usize, from: &str, to: &str) -> Vec<Words> {
 }
 
 fn numbers(reply: &Reply) -> Vec<i64> {
-    let values = if let Reply::List(_, values) = reply { Some(values) } else { None }.expect("a list");
+    let values =
+        if let Reply::List(_, values) = reply { Some(values) } else { None }.expect("a list");
     values.iter().map(|value| value.to_string().parse().unwrap_or(0)).collect()
 }
 
@@ -52,9 +60,19 @@ fn transactions_on_hot_keys_never_fail_and_are_never_seen_in_part() {
                 let mut wire = Wire::at(port);
                 for _ in 0..40 {
                     let other = if client % 2 == 0 { "SET hot 1" } else { "GETSET hot 2" };
-                    let replies =
-                        wire.pipeline(&[transfer(client / 2, "a", "b"), vec![words(other), words("MGET a b")]].concat()).expect("replies");
-                    assert!(!replies.iter().any(|reply| matches!(reply, Reply::Line('-', _))), "{replies:?}");
+                    let replies = wire
+                        .pipeline(
+                            &[
+                                transfer(client / 2, "a", "b"),
+                                vec![words(other), words("MGET a b")],
+                            ]
+                            .concat(),
+                        )
+                        .expect("replies");
+                    assert!(
+                        !replies.iter().any(|reply| matches!(reply, Reply::Line('-', _))),
+                        "{replies:?}"
+                    );
                     assert_eq!(numbers(replies.last().expect("one")).iter().sum::<i64>(), 0);
                 }
             });
@@ -71,32 +89,55 @@ fn kill_9_loses_nothing_acknowledged_and_leaves_nothing_in_halves() {
     let (mut server, dir) = start(&[]);
     for round in 0..3 {
         let (port, acknowledged) = (port(&server), [const { AtomicUsize::new(0) }; 4]);
-        let keys = |client: usize| ["from", "to", "x", "y", "last"].map(|name| format!("{round}:{client}:{name}"));
+        let keys = |client: usize| {
+            ["from", "to", "x", "y", "last"].map(|name| format!("{round}:{client}:{name}"))
+        };
         thread::scope(|scope| {
             for (client, acknowledged) in acknowledged.iter().enumerate() {
                 let (mut wire, [from, to, x, y, last]) = (Wire::at(port), keys(client));
                 scope.spawn(move || {
                     for step in 1.. {
-                        let sets = vec![words(&format!("MSET {x} {step} {y} {step}")), words(&format!("SET {last} {step} PX 900500"))];
-                        let Ok(replies) = wire.pipeline(&[transfer(step, &from, &to), sets].concat()) else { break };
-                        assert!(!replies.iter().any(|reply| matches!(reply, Reply::Line('-', _))), "{replies:?}");
+                        let sets = vec![
+                            words(&format!("MSET {x} {step} {y} {step}")),
+                            words(&format!("SET {last} {step} PX 900500")),
+                        ];
+                        let Ok(replies) =
+                            wire.pipeline(&[transfer(step, &from, &to), sets].concat())
+                        else {
+                            break;
+                        };
+                        assert!(
+                            !replies.iter().any(|reply| matches!(reply, Reply::Line('-', _))),
+                            "{replies:?}"
+                        );
                         acknowledged.store(step, Ordering::SeqCst);
                     }
                 });
             }
-            eventually("all clients write", || acknowledged.iter().all(|steps| steps.load(Ordering::SeqCst) > 20));
+            eventually("all clients write", || {
+                acknowledged.iter().all(|steps| steps.load(Ordering::SeqCst) > 20)
+            });
             server.signal(Signal::KILL);
         });
         server.wait();
         server = Server::start(&dir.path().join("data"), &LISTEN);
         for (client, acknowledged) in acknowledged.into_iter().enumerate() {
-            let found =
-                numbers(&Wire::to(&server).pipeline(&[words(&format!("MGET {}", keys(client).join(" ")))]).expect("a reply").remove(0));
-            let (steps, &[from, to, x, y, last]) = (i64::try_from(acknowledged.into_inner()).expect("a number"), &*found) else {
+            let found = numbers(
+                &Wire::to(&server)
+                    .pipeline(&[words(&format!("MGET {}", keys(client).join(" ")))])
+                    .expect("a reply")
+                    .remove(0),
+            );
+            let (steps, &[from, to, x, y, last]) =
+                (i64::try_from(acknowledged.into_inner()).expect("a number"), &*found)
+            else {
                 panic!("{found:?}")
             };
             assert!(from == -to && x == y, "halves: {found:?}");
-            assert!(steps <= last && last <= x && x <= to && to <= steps + 1, "{steps} steps were acknowledged: {found:?}");
+            assert!(
+                steps <= last && last <= x && x <= to && to <= steps + 1,
+                "{steps} steps were acknowledged: {found:?}"
+            );
         }
     }
     server.stop();

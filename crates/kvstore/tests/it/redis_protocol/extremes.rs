@@ -29,8 +29,7 @@ const STATEMENTS: &str = "x = $e|y = $e|x = $e y = $e|x = {x, $e}|do return $e e
     for i = 1, 20 do $s end|if $e then $s else $s end|table.sort(list($c), function(a, b) $s end)|x = {} x[1] = x|redis.log(1, $e)|\
     local function f(...) return f(1, ...) end x = f()|undeclared = $e|cjson.encode_max_depth($n)";
 const NUMBERS: &str = "0|1|(-1)|0.5|1e-17|1e308|(0/0)|(1/0)|2^31|(-2^31)|2^53|2^63|$c|$c";
-const STRINGS: &str =
-    "''|'a'|'\\0\\255'|'%s%b()[^'|'.-.-x'|'{\"a\":[1,null]}'|'i16z'|('x'):rep($c)|('\\1\"'):rep($c)|('0123456789'):rep($c * 100)";
+const STRINGS: &str = "''|'a'|'\\0\\255'|'%s%b()[^'|'.-.-x'|'{\"a\":[1,null]}'|'i16z'|('x'):rep($c)|('\\1\"'):rep($c)|('0123456789'):rep($c * 100)";
 const PRELUDE: &str = "local x, y \
     local function list(n) local t = {} for i = 1, n do t[i] = ('%060d'):format(i) end return t end \
     local function nest(n, v) for i = 1, n do v = {v} end return v end";
@@ -41,7 +40,8 @@ const COMMANDS: &str = "SET $k $v|APPEND $k $v|SETRANGE $k $i $v|GETRANGE $k $i 
     INCRBY $k $i|INCRBYFLOAT $k $i|EXPIRE $k $i|PEXPIREAT $k $i|RENAME $k $k|COPY $k $k DB $i|KEYS $v|SCAN $i COUNT $i|MSET $u*|DEL $u*|\
     PUBLISH $k $v|PUBLISH $v $v|PUBSUB NUMSUB $u*|MEMORY USAGE $v|ECHO $v|COMMAND INFO get*|INFO $k*|INFO|WATCH $u*|FLUSHALL|SCRIPT LOAD $v|\
     EVAL return(ARGV) $i $u*|$v $v";
-const INTEGERS: &str = "0|1|-1|15|65536|16777215|16777216|4294967296|9223372036854775807|-9223372036854775808|1e308";
+const INTEGERS: &str =
+    "0|1|-1|15|65536|16777215|16777216|4294967296|9223372036854775807|-9223372036854775808|1e308";
 const KEYS: &str = "a|b|h|h|pubsub:c:0|db1:a";
 
 struct Fuzzer(StdRng);
@@ -79,7 +79,9 @@ impl Fuzzer {
             "$k" => self.pick(KEYS).into(),
             "$i" => self.pick(INTEGERS).into(),
             "$u" => format!("{index:060}").into(),
-            "$v" => vec![*b"a*[\0\xff\"(".choose(&mut self.0).expect("bytes"); self.count(20e6) - 1],
+            "$v" => {
+                vec![*b"a*[\0\xff\"(".choose(&mut self.0).expect("bytes"); self.count(20e6) - 1]
+            }
             word => word.into(),
         }
     }
@@ -88,11 +90,19 @@ impl Fuzzer {
         if self.0.random_ratio(2, 3) {
             // The padding moves the point at which the script reaches the limit of its first heap.
             let padding = self.0.random_range(0..2 << 20);
-            return script(&format!("{PRELUDE} local padding = ('p'):rep({padding}) {}", self.lua("$s $s return $e", 0)), &["a", "h"]);
+            return script(
+                &format!(
+                    "{PRELUDE} local padding = ('p'):rep({padding}) {}",
+                    self.lua("$s $s return $e", 0)
+                ),
+                &["a", "h"],
+            );
         }
         let mut command = Vec::new();
         for template in self.pick(COMMANDS).split(' ') {
-            let (template, count) = template.strip_suffix('*').map_or((template, 1), |template| (template, self.count(25_000.0)));
+            let (template, count) = template
+                .strip_suffix('*')
+                .map_or((template, 1), |template| (template, self.count(25_000.0)));
             command.extend((0..count).map(|index| self.word(template, index)));
         }
         command
@@ -117,15 +127,26 @@ fn send_until(mut wire: Wire, seed: u64, end: Instant) -> [usize; 2] {
     while Instant::now() < end || *results == 0 {
         let pipeline = fuzzer.pipeline();
         let shown = || {
-            let shown = |word: &Vec<u8>| word.iter().take(2_000).copied().collect::<Vec<_>>().escape_ascii().to_string();
+            let shown = |word: &Vec<u8>| {
+                word.iter().take(2_000).copied().collect::<Vec<_>>().escape_ascii().to_string()
+            };
             format!(
                 "seed {seed}: {:?}",
-                pipeline.iter().map(|command| command.iter().take(4).map(shown).collect()).collect::<Vec<Vec<_>>>()
+                pipeline
+                    .iter()
+                    .map(|command| command.iter().take(4).map(shown).collect())
+                    .collect::<Vec<Vec<_>>>()
             )
         };
-        match wire.pipeline(&pipeline).map_err(|error| format!("{error}, {}", shown())).expect("replies").pop() {
+        match wire
+            .pipeline(&pipeline)
+            .map_err(|error| format!("{error}, {}", shown()))
+            .expect("replies")
+            .pop()
+        {
             Some(Reply::Line('-', error)) => {
-                let is_bad_program = error.contains("Error compiling") && pipeline.iter().flatten().all(|word| word != b"SCRIPT");
+                let is_bad_program = error.contains("Error compiling")
+                    && pipeline.iter().flatten().all(|word| word != b"SCRIPT");
                 assert!(!error.starts_with("UNKNOWN") && !is_bad_program, "{error}, {}", shown());
                 *errors += 1;
             }
@@ -139,13 +160,23 @@ fn send_until(mut wire: Wire, seed: u64, end: Instant) -> [usize; 2] {
 #[expect(clippy::print_stdout, reason = "a long run reports how much it has tested")]
 fn the_server_survives_random_programs_and_commands_with_extreme_sizes() {
     let (server, _dir) = start(&["--memory-mb", "2048"]);
-    let (seed, end) = (setting("EXTREMES_SEED", 1), Instant::now() + Duration::from_secs(setting("EXTREMES_SECONDS", 3)));
+    let (seed, end) = (
+        setting("EXTREMES_SEED", 1),
+        Instant::now() + Duration::from_secs(setting("EXTREMES_SECONDS", 3)),
+    );
     let counts: Vec<_> = thread::scope(|scope| {
         let clients = (0..CLIENTS).map(|client| (Wire::to(&server), seed * CLIENTS + client));
-        let clients: Vec<_> = clients.map(|(wire, seed)| scope.spawn(move || send_until(wire, seed, end))).collect();
-        clients.into_iter().map(|client| client.join().map_err(|_| server.said()).expect("the server responds")).collect()
+        let clients: Vec<_> =
+            clients.map(|(wire, seed)| scope.spawn(move || send_until(wire, seed, end))).collect();
+        clients
+            .into_iter()
+            .map(|client| client.join().map_err(|_| server.said()).expect("the server responds"))
+            .collect()
     });
-    println!("results and errors of each client: {counts:?}; peak memory: {} MiB", server.memory_kib("VmHWM:") / 1_024);
+    println!(
+        "results and errors of each client: {counts:?}; peak memory: {} MiB",
+        server.memory_kib("VmHWM:") / 1_024
+    );
     assert_eq!(Wire::to(&server).ask("FLUSHALL; SET alive 1; GET alive"), "+OK; +OK; 1");
     let log = server.stop();
     assert!(!log.contains("panicked"), "{log}");

@@ -48,7 +48,11 @@ impl Generator {
                 }
                 commands.push(words("MULTI"));
                 for _ in 0..self.random.random_range(0..6) {
-                    commands.push(if self.random.random_ratio(1, 8) { self.script() } else { self.command() });
+                    commands.push(if self.random.random_ratio(1, 8) {
+                        self.script()
+                    } else {
+                        self.command()
+                    });
                 }
                 commands.extend([self.fill("%end"), words("UNWATCH")]);
             }
@@ -94,8 +98,13 @@ impl Generator {
             "%h" => &[b"h", b"h*", b"h\xc3"],
             "%f" => &[b"f1", b"f2"],
             "%field" => &[b"x", b"y", b"", b"\"\\", b"\xfe"],
-            "%v" => &[b"", b"v", b"1", b" 1", b"007", b"{}", b"a\r\nb", b"\0\xff\"", "ü".as_bytes()],
-            "%glob" => &[b"*", b"a*", b"?", b"[a-f]*", b"[^a]?", b"h\\*", b"*\xff*", b"\xc3*", b"h\xc3*", b"u*r*1", b"[", b"[]", b"x"],
+            "%v" => {
+                &[b"", b"v", b"1", b" 1", b"007", b"{}", b"a\r\nb", b"\0\xff\"", "ü".as_bytes()]
+            }
+            "%glob" => &[
+                b"*", b"a*", b"?", b"[a-f]*", b"[^a]?", b"h\\*", b"*\xff*", b"\xc3*", b"h\xc3*",
+                b"u*r*1", b"[", b"[]", b"x",
+            ],
             // A hash with such a value is large enough to stay parsed during a transaction.
             "%long" => &[&[b'l'; 600]],
             "%k" => {
@@ -104,7 +113,9 @@ impl Generator {
                     self.word(class)
                 };
             }
-            "%ex" | "%px" | "%exat" | "%pxat" if self.random.random_ratio(3, 4) => return vec![self.time(word).to_string().into()],
+            "%ex" | "%px" | "%exat" | "%pxat" if self.random.random_ratio(3, 4) => {
+                return vec![self.time(word).to_string().into()];
+            }
             _ => {
                 let Some(choices) = choices_of(word) else { return vec![word.into()] };
                 let template = self.pick(&choices.split('|').collect::<Vec<_>>());
@@ -117,7 +128,10 @@ impl Generator {
     /// Durations differ by 1,000 s at least, so that GT and LT do not depend on when they are sent.
     fn time(&mut self, unit: &str) -> u64 {
         self.durations += 1;
-        let (seconds, at) = ((self.durations * 7_919 % 300_000 + 1) * 1_000, 4_102_444_800 + self.random.random_range(0..3));
+        let (seconds, at) = (
+            (self.durations * 7_919 % 300_000 + 1) * 1_000,
+            4_102_444_800 + self.random.random_range(0..3),
+        );
         match unit {
             "%ex" => seconds,
             "%px" => seconds * 1_000 + 1,
@@ -129,7 +143,9 @@ impl Generator {
 
 fn choices_of(word: &str) -> Option<&'static str> {
     Some(match word {
-        "%n" => "0|1|-1|5|-17|9223372036854775807|-9223372036854775808|9223372036854775808|+1|-0|1.0|x",
+        "%n" => {
+            "0|1|-1|5|-17|9223372036854775807|-9223372036854775808|9223372036854775808|+1|-0|1.0|x"
+        }
         "%i" => "0|1|2|7|-1|-2|-9|x",
         "%x" => "0.5|-1.25|3|1e2|-.75|x|inf|nan",
         "%db" => "0|0|0|1|15|16|-1|x",

@@ -4,7 +4,12 @@ use super::wire::{Wire, Words, begins, encode, start, words};
 use crate::support::running::expect_exit;
 
 fn transaction(commands: impl Iterator<Item = String>) -> Vec<Words> {
-    ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]).map(|line| words(&line)).collect()
+    ["MULTI".to_owned()]
+        .into_iter()
+        .chain(commands)
+        .chain(["EXEC".to_owned()])
+        .map(|line| words(&line))
+        .collect()
 }
 
 /// If each command parsed and serialized the hash, this would exceed the time limit of a transaction many times over.
@@ -12,8 +17,18 @@ fn transaction(commands: impl Iterator<Item = String>) -> Vec<Words> {
 fn thousands_of_commands_on_one_hash_fit_into_a_transaction() {
     let (server, _dir) = start(&[]);
     let (mut wire, value) = (Wire::to(&server), "v".repeat(300));
-    let steps = |number| [format!("HSET h field:{number} {value}"), "EXPIRE h 9000".into(), "INCR count".into()];
-    begins(&wire.pipeline(&transaction((0..9_000).flat_map(steps))).expect("replies").pop().expect("EXEC").to_string(), "[:1 :1 :1 :1");
+    let steps = |number| {
+        [format!("HSET h field:{number} {value}"), "EXPIRE h 9000".into(), "INCR count".into()]
+    };
+    begins(
+        &wire
+            .pipeline(&transaction((0..9_000).flat_map(steps)))
+            .expect("replies")
+            .pop()
+            .expect("EXEC")
+            .to_string(),
+        "[:1 :1 :1 :1",
+    );
     assert_eq!(wire.ask("HLEN h; HSTRLEN h field:8999; PERSIST h"), ":9000; :300; :1");
     assert_eq!(wire.eval("for i = 0, 8999 do redis.call('HDEL', 'h', 'field:' .. i) end return redis.call('EXISTS', 'h')"), ":0");
 }
@@ -26,9 +41,13 @@ fn a_failed_command_or_script_undoes_only_its_own_changes_to_a_hash() {
     assert_eq!(wire.ask(&format!("HSET h padding {padding}")), ":1");
     wire.ask("MULTI; HSET h a 1; EVAL redis.call('HSET','h','a',2,'b',2)error() 1 h; HINCRBY h a 10; INCR h; HSET h c 3; EXEC");
     let replies = wire.ask(&format!("HSET h d 4; HSET h e {too_large}; HSET h f 6"));
-    assert!(replies.starts_with(":1; -ERR the value has") && replies.ends_with("; :1"), "{replies}");
+    assert!(
+        replies.starts_with(":1; -ERR the value has") && replies.ends_with("; :1"),
+        "{replies}"
+    );
     assert_eq!(wire.ask("HDEL h padding; GET h"), r#":1; {"a":"11","c":"3","d":"4","f":"6"}"#);
-    let replies = wire.ask(&format!("HSET h padding {padding}; HSET h g 7; PEXPIRE h 0; HSET h new 1; GET h"));
+    let replies = wire
+        .ask(&format!("HSET h padding {padding}; HSET h g 7; PEXPIRE h 0; HSET h new 1; GET h"));
     assert_eq!(replies, r#":1; :1; :1; :1; {"new":"1"}"#);
 }
 
@@ -36,10 +55,16 @@ fn a_failed_command_or_script_undoes_only_its_own_changes_to_a_hash() {
 fn increments_keep_the_json_type_of_a_field() {
     let (server, _dir) = start(&[]);
     let document = r#"{"visits": 1, "price": 1.5, "huge": 1, "text": "1"}"#;
-    expect_exit(&server.client(&["put", "h", "--content-type", "application/json", document], b""), 0);
+    expect_exit(
+        &server.client(&["put", "h", "--content-type", "application/json", document], b""),
+        0,
+    );
     let mut wire = Wire::to(&server);
     wire.ask("HINCRBY h visits 2; HINCRBYFLOAT h price 0.25; HINCRBYFLOAT h huge 1e200; HINCRBY h text 1; HINCRBY h new 1");
-    assert_eq!(wire.ask("TYPE h; GET h"), r#"+hash; {"visits":3,"price":1.75,"huge":1e200,"text":"2","new":"1"}"#);
+    assert_eq!(
+        wire.ask("TYPE h; GET h"),
+        r#"+hash; {"visits":3,"price":1.75,"huge":1e200,"text":"2","new":"1"}"#
+    );
 }
 
 /// Each of these pipelines used to occupy an async worker for minutes.
@@ -53,7 +78,8 @@ fn reads_of_a_large_hash_do_not_delay_other_connections() {
     }
     assert_eq!(wire.ask(&vec!["HLEN h"; 1_000].join("; ")), vec![":100000"; 1_000].join("; "));
     assert_eq!(wire.ask(&format!("HSET long {} v", "a".repeat(1_000_000))), ":1");
-    let slow_scan = encode(&[words(&format!("HSCAN long 0 MATCH *[{}a]x", "b".repeat(1_000)))]).repeat(50);
+    let slow_scan =
+        encode(&[words(&format!("HSCAN long 0 MATCH *[{}a]x", "b".repeat(1_000)))]).repeat(50);
     let workers = std::thread::available_parallelism().expect("the number of cores").get().min(16);
     let mut scanning: Vec<Wire> = (0..workers).map(|_| Wire::to(&server)).collect();
     scanning.iter_mut().for_each(|wire| wire.send(&slow_scan).expect("sent"));
@@ -61,5 +87,8 @@ fn reads_of_a_large_hash_do_not_delay_other_connections() {
         assert_eq!(wire.ask("PING"), "+PONG");
         begins(&server.http_get("/livez"), "HTTP/1.1 200");
     }
-    assert!(scanning.iter_mut().all(|wire| !wire.has_reply()), "the other connections were served only after the scans");
+    assert!(
+        scanning.iter_mut().all(|wire| !wire.has_reply()),
+        "the other connections were served only after the scans"
+    );
 }

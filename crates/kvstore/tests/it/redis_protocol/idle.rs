@@ -32,11 +32,14 @@ fn ten_thousand_idle_connections_take_under_2_kb_each() {
 
 /// Connections that have had a client's handshake and a read. A hundred at a time, since each wait is long on a loaded machine.
 fn connect(port: u16, count: u64) -> Vec<TcpStream> {
-    let (commands, mut sockets) = (encode(&["CLIENT SETINFO lib-name redis-py", "SELECT 1", "GET k"].map(words)), Vec::new());
+    let (commands, mut sockets) =
+        (encode(&["CLIENT SETINFO lib-name redis-py", "SELECT 1", "GET k"].map(words)), Vec::new());
     for _ in 0..count / 100 {
         let mut wires: Vec<Wire> = (0..100).map(|_| Wire::at(port)).collect();
         wires.iter_mut().for_each(|wire| wire.send(&commands).expect("sent"));
-        wires.iter_mut().for_each(|wire| assert_eq!([wire.next(), wire.next(), wire.next()], ["+OK", "+OK", "nil"]));
+        wires.iter_mut().for_each(|wire| {
+            assert_eq!([wire.next(), wire.next(), wire.next()], ["+OK", "+OK", "nil"])
+        });
         sockets.extend(wires.into_iter().map(Wire::into_socket));
     }
     sockets

@@ -7,7 +7,10 @@ fn keys_is_limited_by_the_bytes_of_the_names() {
     let (server, _dir) = start(&[]);
     let mut wire = Wire::to(&server);
     wire.fill((0..340_000).map(|number| format!("key:{number:08}")));
-    assert!(matches!(wire.call(&[b"KEYS", b"*"]), Reply::List(_, names) if names.len() == 340_000), "4 MB of names are below the limit");
+    assert!(
+        matches!(wire.call(&[b"KEYS", b"*"]), Reply::List(_, names) if names.len() == 340_000),
+        "4 MB of names are below the limit"
+    );
 }
 
 /// The server cannot tell a client that has disconnected from one that has only closed its sending side. The second kind can observe it.

@@ -13,13 +13,21 @@ use crate::{
 
 fn get(server: &Server, path: &str) -> Value {
     let response = server.http_get(&format!("/kv-store/v1/{path}"));
-    let body = response.get(response.find('{').expect("a body")..=response.rfind('}').expect("a body")).expect("a body");
+    let body = response
+        .get(response.find('{').expect("a body")..=response.rfind('}').expect("a body"))
+        .expect("a body");
     serde_json::from_str(body).expect("JSON")
 }
 
 /// The given field of each element of a list in a response.
 fn column(response: &Value, list: &str, field: &str) -> Value {
-    response.get(list).and_then(Value::as_array).expect("a list").iter().filter_map(|element| element.get(field).cloned()).collect()
+    response
+        .get(list)
+        .and_then(Value::as_array)
+        .expect("a list")
+        .iter()
+        .filter_map(|element| element.get(field).cloned())
+        .collect()
 }
 
 fn cursor(server: &Server) -> String {
@@ -34,7 +42,10 @@ fn a_key_under_the_prefix_is_an_ordinary_key() {
     assert_eq!(wire.ask("SET pubsub:orders:0 precious"), "+OK");
     assert_eq!(wire.ask("PUBLISH orders first"), ":1");
     assert_eq!(wire.ask("GET pubsub:orders:0; TTL pubsub:orders:0"), "precious; :-1");
-    assert_eq!(wire.ask("HSET pubsub:config:db url private; INCR pubsub:a:count; PUBLISH orders second"), ":1; :1; :1");
+    assert_eq!(
+        wire.ask("HSET pubsub:config:db url private; INCR pubsub:a:count; PUBLISH orders second"),
+        ":1; :1; :1"
+    );
     assert_eq!(wire.ask("EXPIRE pubsub:a:count 900"), ":1");
     assert_eq!(wire.ask("PUBLISH orders third"), ":1");
     for payload in ["first", "second", "third"] {
@@ -54,7 +65,8 @@ fn messages_are_not_in_listings_exports_or_the_unfiltered_feed() {
     let (mut wire, start) = (Wire::to(&server), cursor(&server));
     assert_eq!(wire.ask("MSET a 1 z 2"), "+OK");
     // A message exists for one second, so each check has new ones.
-    let mut publish = || assert_eq!(wire.ask("PUBLISH news 1; PUBLISH news 2; PUBLISH other 3"), ":0; :0; :0");
+    let mut publish =
+        || assert_eq!(wire.ask("PUBLISH news 1; PUBLISH news 2; PUBLISH other 3"), ":0; :0; :0");
     for path in ["kv/", "kv/?limit=2", "kv/?delimiter=:", "kv/?preview=10"] {
         publish();
         let page = get(&server, path);
@@ -67,10 +79,21 @@ fn messages_are_not_in_listings_exports_or_the_unfiltered_feed() {
     assert_eq!(column(&get(&server, "changes/?initial=true"), "changes", "key"), json!(["a", "z"]));
     publish();
     let export = server.client(&["export"], b"");
-    assert!(export.status.success() && text(&export.stdout).contains(r#""z""#) && !text(&export.stdout).contains("pubsub"), "{export:?}");
+    assert!(
+        export.status.success()
+            && text(&export.stdout).contains(r#""z""#)
+            && !text(&export.stdout).contains("pubsub"),
+        "{export:?}"
+    );
     assert_eq!(wire.ask("SET last 3"), "+OK");
-    assert_eq!(column(&get(&server, &format!("changes/?cursor={start}")), "changes", "key"), json!(["a", "z", "last"]));
-    assert_eq!(column(&get(&server, &format!("changes/?cursor={start}&prefix=pub")), "changes", "key"), json!([]));
+    assert_eq!(
+        column(&get(&server, &format!("changes/?cursor={start}")), "changes", "key"),
+        json!(["a", "z", "last"])
+    );
+    assert_eq!(
+        column(&get(&server, &format!("changes/?cursor={start}&prefix=pub")), "changes", "key"),
+        json!([])
+    );
 }
 
 #[test]
@@ -81,10 +104,16 @@ fn http_clients_receive_and_publish_messages() {
     assert_eq!(wire.ask("PUBLISH news hello"), ":1");
     for prefix in ["pubsub:", "pubsub:news:"] {
         let page = get(&server, &format!("changes/?cursor={start}&prefix={prefix}&limit=1"));
-        assert_eq!([column(&page, "changes", "key"), column(&page, "changes", "value")], [json!(["pubsub:news:0"]), json!(["hello"])]);
+        assert_eq!(
+            [column(&page, "changes", "key"), column(&page, "changes", "value")],
+            [json!(["pubsub:news:0"]), json!(["hello"])]
+        );
     }
     expect_exit(&server.client(&["put", "pubsub:news:1", "from HTTP"], b""), 0);
-    assert_eq!([subscriber.next(), subscriber.next()], ["[message news hello]", "[message news from HTTP]"]);
+    assert_eq!(
+        [subscriber.next(), subscriber.next()],
+        ["[message news hello]", "[message news from HTTP]"]
+    );
 }
 
 #[test]

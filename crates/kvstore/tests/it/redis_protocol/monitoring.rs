@@ -9,7 +9,8 @@ use super::wire::{Wire, port, start};
 use crate::support::running::{eventually, expect_exit, run};
 
 fn field(info: &str, name: &str) -> u64 {
-    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok());
+    let value =
+        info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok());
     value.ok_or_else(|| format!("no {name} in {info}")).expect("the field")
 }
 
@@ -19,9 +20,15 @@ fn a_plain_info_counts_commands_and_estimates_keys() {
     let mut wire = Wire::to(&server);
     wire.ask("SET a 1; SET b 2 EX 9000; SET db3:c 3; GET a; HGET a f; PUBLISH news x");
     let info = wire.ask("INFO");
-    let names = ["total_commands_processed", "total_connections_received", "total_error_replies", "blocked_clients"];
+    let names = [
+        "total_commands_processed",
+        "total_connections_received",
+        "total_error_replies",
+        "blocked_clients",
+    ];
     assert_eq!(names.map(|name| field(&info, name)), [6, 1, 1, 0]);
-    let keyspace = "# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0\r\ndb3:keys=1,expires=0,avg_ttl=0\r\n";
+    let keyspace =
+        "# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0\r\ndb3:keys=1,expires=0,avg_ttl=0\r\n";
     eventually("the keys are counted", || wire.ask("INFO").ends_with(keyspace));
     wire.fill((0..25_000).map(|number| format!("many:{number}")));
     eventually("the estimate follows", || wire.ask("INFO").contains("db0:keys=25002,"));
@@ -38,12 +45,16 @@ fn redis_cli_shows_statistics_and_the_largest_keys() {
     let cli = |arguments: &[&str]| {
         // Without a terminal, redis-cli would buffer its lines.
         let mut command = Command::new("stdbuf");
-        command.args(["-oL", "redis-cli", "-h", "127.0.0.1", "-p", &port(&server).to_string()]).args(arguments);
+        command
+            .args(["-oL", "redis-cli", "-h", "127.0.0.1", "-p", &port(&server).to_string()])
+            .args(arguments);
         command
     };
     let summary = expect_exit(&run(cli(&["--memkeys"]), b""), 0);
     assert!(
-        summary.lines().any(|line| line.starts_with("Biggest string found") && line.contains("large") && line.contains("100053 bytes")),
+        summary.lines().any(|line| line.starts_with("Biggest string found")
+            && line.contains("large")
+            && line.contains("100053 bytes")),
         "{summary}"
     );
 

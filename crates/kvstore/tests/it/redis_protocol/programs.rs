@@ -10,7 +10,10 @@ fn in_environment(name: &str, server: &Server, script: &str) {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::create_dir_all(&folder).expect("a folder");
     let mut command = Command::new("bash");
-    command.args(["-ec", script]).arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/redis_programs")).current_dir(folder);
+    command
+        .args(["-ec", script])
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/redis_programs"))
+        .current_dir(folder);
     command.env("REDIS_URL", format!("redis://127.0.0.1:{}", port(server)));
     expect_exit(&run(command, b""), 0);
 }
@@ -36,14 +39,21 @@ fn programs_from_npm_run_unchanged() {
         cmp -s package-lock.json installed || { npm ci --silent --ignore-scripts --no-audit --no-fund; cp package-lock.json installed; }
         node --test programs.test.mjs"#;
     in_environment("redis-programs-js", &server, script);
-    assert!(server.http_get("/kv-store/v1/kv/?prefix=db1:sess:").contains("visits"), "HTTP shows the session of Express");
+    assert!(
+        server.http_get("/kv-store/v1/kv/?prefix=db1:sess:").contains("visits"),
+        "HTTP shows the session of Express"
+    );
     server.stop();
 }
 
 #[test]
 fn programs_in_php_run_unchanged() {
     let (server, _dir) = start(&[]);
-    in_environment("redis-programs-php", &server, r#"php -l "$0/programs.php"; php "$0/programs.php""#);
+    in_environment(
+        "redis-programs-php",
+        &server,
+        r#"php -l "$0/programs.php"; php "$0/programs.php""#,
+    );
     server.stop();
 }
 
@@ -77,7 +87,10 @@ fn redis_benchmark_runs_without_an_error() {
 fn commands_of_rails_aspnet_spring_and_php_are_answered() {
     let (server, _dir) = start(&[]);
     let mut wire = Wire::to(&server);
-    assert_eq!(wire.ask("SET r v PX 60500 NX; INCRBY n 2; EXPIRE n 60 NX; GETDEL r; UNLINK n"), "+OK; :2; :1; v; :1");
+    assert_eq!(
+        wire.ask("SET r v PX 60500 NX; INCRBY n 2; EXPIRE n 60 NX; GETDEL r; UNLINK n"),
+        "+OK; :2; :1; v; :1"
+    );
     assert_eq!(
         wire.ask("MULTI; HSET c absexp -1 data x; EXPIRE c 60; EXEC; HMGET c absexp data"),
         "+OK; +QUEUED; +QUEUED; [:2 :1]; [-1 x]"
@@ -95,9 +108,16 @@ fn commands_of_rails_aspnet_spring_and_php_are_answered() {
 #[test]
 fn the_first_example_of_the_page_prints_what_it_says() {
     let (server, _dir) = start(&[]);
-    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/redis.md")).expect("the page");
-    let block = |fence: &str| page.split(fence).nth(1).and_then(|rest| rest.split("```").next()).expect("a block");
-    let script = block("```sh\n").replace("6379", &port(&server).to_string()).replace("http://127.0.0.1:8000", &server.url);
+    let page = std::fs::read_to_string(
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/redis.md"),
+    )
+    .expect("the page");
+    let block = |fence: &str| {
+        page.split(fence).nth(1).and_then(|rest| rest.split("```").next()).expect("a block")
+    };
+    let script = block("```sh\n")
+        .replace("6379", &port(&server).to_string())
+        .replace("http://127.0.0.1:8000", &server.url);
     let mut shell = Command::new("bash");
     shell.args(["-ec", &script]);
     assert_eq!(expect_exit(&run(shell, b""), 0), block("```text\n"));

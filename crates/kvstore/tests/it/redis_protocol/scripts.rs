@@ -22,9 +22,18 @@ fn whatever_ends_a_script_undoes_it() {
         ),
         ("local t = {} t[1] = t return t", "-ERR reached lua stack limit"),
         ("local t = {} t[1] = t return cjson.encode(t)", "-ERR user_script:1: Cannot serialise"),
-        ("local t = {string.rep('x', 1e5)} for i = 1, 40 do t = {t, t} end return t", "-ERR the reply is too large"),
-        ("return cjson.decode(string.rep('[', 1e5))", "-ERR user_script:1: Found too many nested data structures (1001)"),
-        ("for i = 0, 100 do redis.pcall('MSET', unpack(numbers(i * 200))) end", "-ERR a transaction takes at most 10000 keys"),
+        (
+            "local t = {string.rep('x', 1e5)} for i = 1, 40 do t = {t, t} end return t",
+            "-ERR the reply is too large",
+        ),
+        (
+            "return cjson.decode(string.rep('[', 1e5))",
+            "-ERR user_script:1: Found too many nested data structures (1001)",
+        ),
+        (
+            "for i = 0, 100 do redis.pcall('MSET', unpack(numbers(i * 200))) end",
+            "-ERR a transaction takes at most 10000 keys",
+        ),
     ] {
         let numbers = "local function numbers(from) local all = {} for i = 1, 200 do all[i] = from + i end return all end";
         begins(&wire.eval(&format!("{numbers} redis.call('SET', 'k', 'written') {ending}")), error);
@@ -39,8 +48,15 @@ fn whatever_ends_a_script_undoes_it() {
         begins(&wire.eval(&text), "-ERR Error compiling script");
     }
     assert_eq!(wire.eval("redis.call('INCR', 'once') return #string.rep('x', 5e6)"), ":5000000");
-    assert_eq!(wire.ask("GET once"), "1", "a script that is tried again with a larger heap writes once");
-    begins(&wire.eval("#!lua flags=no-writes\nreturn redis.call('DEL', 'once')"), "-ERR Write commands are not allowed");
+    assert_eq!(
+        wire.ask("GET once"),
+        "1",
+        "a script that is tried again with a larger heap writes once"
+    );
+    begins(
+        &wire.eval("#!lua flags=no-writes\nreturn redis.call('DEL', 'once')"),
+        "-ERR Write commands are not allowed",
+    );
     server.stop();
 }
 
@@ -61,8 +77,22 @@ fn a_script_that_loops_ends_and_holds_up_no_other_key() {
 fn a_script_reaches_nothing_outside_and_leaves_nothing_to_the_next() {
     let (server, _dir) = start(&[]);
     let mut wire = Wire::to(&server);
-    for name in ["os", "io", "require", "debug", "loadstring", "getfenv", "setfenv", "coroutine", "print", "cmsgpack"] {
-        assert!(wire.eval(&format!("return {name}")).contains("nonexistent global variable"), "{name}");
+    for name in [
+        "os",
+        "io",
+        "require",
+        "debug",
+        "loadstring",
+        "getfenv",
+        "setfenv",
+        "coroutine",
+        "print",
+        "cmsgpack",
+    ] {
+        assert!(
+            wire.eval(&format!("return {name}")).contains("nonexistent global variable"),
+            "{name}"
+        );
     }
     for change in [
         "x = 1",
@@ -101,9 +131,18 @@ fn a_long_search_or_sort_does_not_outlast_the_time_of_a_script() {
 fn the_errors_of_scripts_count_for_the_size_of_a_reply() {
     let (server, _dir) = start(&[]);
     let mut wire = Wire::to(&server);
-    let commands = [vec![words("MULTI")], vec![words("EVAL error({err=('x'):rep(9e6)}) 0"); 8], vec![words("EXEC")]].concat();
+    let commands = [
+        vec![words("MULTI")],
+        vec![words("EVAL error({err=('x'):rep(9e6)}) 0"); 8],
+        vec![words("EXEC")],
+    ]
+    .concat();
     let reply = wire.pipeline(&commands).expect("replies").pop().expect("one").to_string();
-    assert!(reply.starts_with("-ERR the reply is too large") || reply == TOO_LONG, "{} bytes", reply.len());
+    assert!(
+        reply.starts_with("-ERR the reply is too large") || reply == TOO_LONG,
+        "{} bytes",
+        reply.len()
+    );
 }
 
 /// The arguments fill the first heap that a script gets at some point in this range.
@@ -113,8 +152,14 @@ fn a_command_with_thousands_of_arguments_gets_a_reply_at_every_heap_size() {
     let mut wire = Wire::to(&server);
     for count in (3_000..=10_000).step_by(100) {
         let arguments = (0..count).map(|number| format!("{number:060}").into_bytes());
-        let command = script("return #redis.call('pubsub', 'numsub', unpack(ARGV))", &[]).into_iter().chain(arguments).collect();
-        assert_eq!(wire.pipeline(&[command]).expect("a reply"), [Reply::Line(':', (2 * count).to_string())]);
+        let command = script("return #redis.call('pubsub', 'numsub', unpack(ARGV))", &[])
+            .into_iter()
+            .chain(arguments)
+            .collect();
+        assert_eq!(
+            wire.pipeline(&[command]).expect("a reply"),
+            [Reply::Line(':', (2 * count).to_string())]
+        );
     }
     wire.fill((0..6_500).map(|number| format!("cache:{number:054}")));
     let delete = "local keys = redis.call('KEYS', 'cache:*') \
@@ -144,7 +189,10 @@ fn native_loops_stop_at_the_deadline() {
         assert_eq!(wire.next(), TOO_LONG, "{text}");
     }
     let long_set = "return ('a'):rep(1e6):match('[' .. ('b'):rep(1e6) .. 'a]*')";
-    begins(&Wire::to(&server).eval(long_set), "-ERR user_script:1: the pattern is too long for a string of this size");
+    begins(
+        &Wire::to(&server).eval(long_set),
+        "-ERR user_script:1: the pattern is too long for a string of this size",
+    );
 }
 
 #[test]
@@ -153,6 +201,9 @@ fn a_script_in_use_is_not_evicted_by_other_scripts() {
     let mut wire = Wire::to(&server);
     let sha = wire.ask("SCRIPT LOAD return'kept'");
     for number in 0..1_100 {
-        assert!(wire.ask(&format!("SCRIPT LOAD return({number}); EVALSHA {sha} 0")).ends_with("; kept"), "after {number} scripts");
+        assert!(
+            wire.ask(&format!("SCRIPT LOAD return({number}); EVALSHA {sha} 0")).ends_with("; kept"),
+            "after {number} scripts"
+        );
     }
 }

@@ -11,24 +11,49 @@ fn what_one_protocol_writes_the_other_reads() {
     let mut wire = Wire::to(&server);
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0).trim().to_owned();
     wire.ask("SET text hello PX 9000500; HSET user name Ada; INCR visits; SELECT 3; SET text other; SELECT 0");
-    assert_eq!([get("text"), get("user"), get("visits"), get("db3:text")], ["hello", r#"{"name":"Ada"}"#, "1", "other"]);
+    assert_eq!(
+        [get("text"), get("user"), get("visits"), get("db3:text")],
+        ["hello", r#"{"name":"Ada"}"#, "1", "other"]
+    );
     assert!(server.http_get("/kv-store/v1/kv/text/").contains("expires_at"));
 
     expect_exit(
-        &server.client(&["put", "document", "--content-type", "application/json", r#"{"age": 36.0, "tags": ["a"], "name": "Ada"}"#], b""),
+        &server.client(
+            &[
+                "put",
+                "document",
+                "--content-type",
+                "application/json",
+                r#"{"age": 36.0, "tags": ["a"], "name": "Ada"}"#,
+            ],
+            b"",
+        ),
         0,
     );
-    assert_eq!(wire.ask("TYPE document; HGETALL document; HSET document name Grace"), r#"+hash; [age 36.0 tags ["a"] name Ada]; :0"#);
+    assert_eq!(
+        wire.ask("TYPE document; HGETALL document; HSET document name Grace"),
+        r#"+hash; [age 36.0 tags ["a"] name Ada]; :0"#
+    );
     assert_eq!(wire.ask("GET document"), r#"{"age":36.0,"tags":["a"],"name":"Grace"}"#);
     begins(&wire.ask("APPEND document x"), "-WRONGTYPE");
     assert_eq!(wire.ask("SETRANGE visits 0 {}; TYPE visits"), ":2; +string");
 
-    assert_eq!(wire.ask("SET brief 1 PX 30; SET far 1 PXAT 9000000000000000000; PEXPIRETIME far"), "+OK; +OK; :253370764800000");
+    assert_eq!(
+        wire.ask("SET brief 1 PX 30; SET far 1 PXAT 9000000000000000000; PEXPIRETIME far"),
+        "+OK; +OK; :253370764800000"
+    );
     eventually("the key expires", || wire.ask("EXISTS brief") == ":0");
-    assert_eq!(wire.ask("MULTI; CLIENT SETNAME me; EXEC; CLIENT GETNAME"), "+OK; +QUEUED; [+OK]; me");
+    assert_eq!(
+        wire.ask("MULTI; CLIENT SETNAME me; EXEC; CLIENT GETNAME"),
+        "+OK; +QUEUED; [+OK]; me"
+    );
     wire.send(b"CLIENT REPLY OFF\nSET quiet 1\nGET quiet\nCLIENT REPLY ON\nCLIENT REPLY SKIP\nINCR quiet\nGET quiet\n").expect("sent");
     assert_eq!((wire.next(), wire.next()), ("+OK".into(), "2".into()));
-    assert!(server.http_get("/metrics").contains(r#"kvstore_redis_commands_total{command="append",result="error"} 1"#));
+    assert!(
+        server
+            .http_get("/metrics")
+            .contains(r#"kvstore_redis_commands_total{command="append",result="error"} 1"#)
+    );
     server.stop();
 }
 
@@ -36,8 +61,9 @@ fn what_one_protocol_writes_the_other_reads() {
 fn listings_pass_over_other_databases_and_go_on_across_pages() {
     let (server, _dir) = start(&[]);
     let mut wire = Wire::to(&server);
-    let names: BTreeSet<String> =
-        (0..12_000).map(|number| format!("{}{number}", ["a", "db", "db1", "z"].get(number % 4).expect("one"))).collect();
+    let names: BTreeSet<String> = (0..12_000)
+        .map(|number| format!("{}{number}", ["a", "db", "db1", "z"].get(number % 4).expect("one")))
+        .collect();
     let sets: Vec<_> = names.iter().map(|name| words(&format!("SET {name} 1"))).collect();
     for database in ["SELECT 1", "SELECT 0"] {
         wire.ask(database);
@@ -45,7 +71,9 @@ fn listings_pass_over_other_databases_and_go_on_across_pages() {
     }
     let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
     loop {
-        let Reply::List(_, page) = wire.call(&[b"SCAN", cursor.as_bytes()]) else { panic!("SCAN {cursor} gives no page") };
+        let Reply::List(_, page) = wire.call(&[b"SCAN", cursor.as_bytes()]) else {
+            panic!("SCAN {cursor} gives no page")
+        };
         let [next, Reply::List(_, keys)] = &*page else { panic!("{page:?} is no page") };
         found.extend(keys.iter().map(ToString::to_string));
         cursor = next.to_string();
@@ -54,6 +82,9 @@ fn listings_pass_over_other_databases_and_go_on_across_pages() {
         }
     }
     assert!(found.iter().eq(&names), "{} of {} keys", found.len(), names.len());
-    assert_eq!(wire.ask("DBSIZE; KEYS z1199?; FLUSHDB; DBSIZE"), ":12000; [z11991 z11995 z11999]; +OK; :0");
+    assert_eq!(
+        wire.ask("DBSIZE; KEYS z1199?; FLUSHDB; DBSIZE"),
+        ":12000; [z11991 z11995 z11999]; +OK; :0"
+    );
     assert_eq!(wire.ask("INFO keyspace"), "# Keyspace\r\ndb1:keys=12000,expires=0,avg_ttl=0\r\n");
 }

@@ -30,7 +30,9 @@ impl fmt::Display for Reply {
             Self::Line('$' | '*' | '_', _) => f.write_str("nil"),
             Self::Line(kind, text) => write!(f, "{kind}{text}"),
             Self::Bulk(bytes) => f.write_str(&String::from_utf8_lossy(bytes)),
-            Self::List(_, all) => write!(f, "[{}]", all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")),
+            Self::List(_, all) => {
+                write!(f, "[{}]", all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
+            }
         }
     }
 }
@@ -58,7 +60,8 @@ pub(crate) fn start(arguments: &[&str]) -> (Server, TempDir) {
 
 pub(crate) fn port(server: &Server) -> u16 {
     let said = server.said();
-    let line = said.lines().find(|line| line.starts_with("  Redis ")).expect("the banner has the address");
+    let line =
+        said.lines().find(|line| line.starts_with("  Redis ")).expect("the banner has the address");
     line.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
 }
 
@@ -111,7 +114,10 @@ impl Wire {
     pub(super) fn read(&mut self) -> io::Result<Reply> {
         let mut line = Vec::new();
         self.0.read_until(b'\n', &mut line)?;
-        let (kind, text) = line.strip_suffix(b"\r\n").and_then(<[u8]>::split_first).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let (kind, text) = line
+            .strip_suffix(b"\r\n")
+            .and_then(<[u8]>::split_first)
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
         let (kind, text) = (char::from(*kind), String::from_utf8_lossy(text).into_owned());
         Ok(match (kind, text.parse::<usize>()) {
             ('$' | '=', Ok(length)) => {
@@ -120,9 +126,12 @@ impl Wire {
                 assert_eq!(bytes.split_off(length), b"\r\n", "the end of a value");
                 Reply::Bulk(bytes)
             }
-            ('*' | '~' | '>' | '%', Ok(count)) => {
-                Reply::List(kind, (0..if kind == '%' { count * 2 } else { count }).map(|_| self.read()).collect::<Result<_, _>>()?)
-            }
+            ('*' | '~' | '>' | '%', Ok(count)) => Reply::List(
+                kind,
+                (0..if kind == '%' { count * 2 } else { count })
+                    .map(|_| self.read())
+                    .collect::<Result<_, _>>()?,
+            ),
             _ => Reply::Line(kind, text),
         })
     }
@@ -147,24 +156,32 @@ impl Wire {
     }
 
     pub(super) fn call(&mut self, command: &[&[u8]]) -> Reply {
-        self.pipeline(&[command.iter().map(|word| word.to_vec()).collect()]).expect("a reply").remove(0)
+        self.pipeline(&[command.iter().map(|word| word.to_vec()).collect()])
+            .expect("a reply")
+            .remove(0)
     }
 
     /// Sends commands with `; ` between them as one pipeline, and gives their replies so.
     pub(super) fn ask(&mut self, commands: &str) -> String {
-        let replies = self.pipeline(&commands.split("; ").map(words).collect::<Vec<_>>()).expect("replies");
+        let replies =
+            self.pipeline(&commands.split("; ").map(words).collect::<Vec<_>>()).expect("replies");
         replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     }
 
     /// Runs a script that ends by itself; again where a loaded machine gave it too little time, which has undone it.
     pub(super) fn eval(&mut self, script: &str) -> String {
-        let mut replies = (0..10).map(|_| self.call(&[b"EVAL", script.as_bytes(), b"0"]).to_string());
+        let mut replies =
+            (0..10).map(|_| self.call(&[b"EVAL", script.as_bytes(), b"0"]).to_string());
         replies.find(|reply| reply != TOO_LONG).expect("the script ends in time")
     }
 }
 
 pub(super) fn script(text: &str, keys: &[&str]) -> Words {
-    ["EVAL", text, &keys.len().to_string()].iter().chain(keys).map(|word| word.as_bytes().to_vec()).collect()
+    ["EVAL", text, &keys.len().to_string()]
+        .iter()
+        .chain(keys)
+        .map(|word| word.as_bytes().to_vec())
+        .collect()
 }
 
 #[track_caller]

@@ -2,7 +2,10 @@
 //!
 //! An arrow leads from a file to the one that defines what it names. Re-exports are looked through, and tests do not count.
 
-#![expect(clippy::indexing_slicing, reason = "paths are cut where their length was looked at, and every module has arrows")]
+#![expect(
+    clippy::indexing_slicing,
+    reason = "paths are cut where their length was looked at, and every module has arrows"
+)]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,20 +36,37 @@ impl Named {
         match path.first()?.as_str() {
             "crate" => Some(path[1..].to_vec()),
             "self" => Some([&self.module[..], &path[1..]].concat()),
-            "super" => Some([&self.module[..self.module.len().saturating_sub(supers)], &path[supers..]].concat()),
+            "super" => Some(
+                [&self.module[..self.module.len().saturating_sub(supers)], &path[supers..]]
+                    .concat(),
+            ),
             _ => Some([&self.module[..], path].concat()),
         }
     }
 
     fn flatten(&mut self, tree: &UseTree, before: &[String], is_passed_on: bool) {
         let (last, shown) = match tree {
-            UseTree::Path(path) => return self.flatten(&path.tree, &[before, &[path.ident.to_string()]].concat(), is_passed_on),
-            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.flatten(tree, before, is_passed_on)),
-            UseTree::Name(name) => (Some(name.ident.to_string()).filter(|name| name != "self"), name.ident.to_string()),
+            UseTree::Path(path) => {
+                return self.flatten(
+                    &path.tree,
+                    &[before, &[path.ident.to_string()]].concat(),
+                    is_passed_on,
+                );
+            }
+            UseTree::Group(group) => {
+                return group.items.iter().for_each(|tree| self.flatten(tree, before, is_passed_on));
+            }
+            UseTree::Name(name) => {
+                (Some(name.ident.to_string()).filter(|name| name != "self"), name.ident.to_string())
+            }
             UseTree::Rename(rename) => (Some(rename.ident.to_string()), rename.rename.to_string()),
             UseTree::Glob(_) => (None, String::new()),
         };
-        let Some(path) = self.resolve(&[before, &last.map_or_else(Vec::new, |last| vec![last])].concat()) else { return };
+        let Some(path) =
+            self.resolve(&[before, &last.map_or_else(Vec::new, |last| vec![last])].concat())
+        else {
+            return;
+        };
         if is_passed_on {
             self.reexports.insert(shown, path);
         } else {
@@ -56,7 +76,10 @@ impl Named {
 }
 
 fn is_for_tests(attributes: &[Attribute]) -> bool {
-    attributes.iter().any(|attribute| attribute.path().is_ident("cfg") && attribute.parse_args::<syn::Ident>().is_ok_and(|on| on == "test"))
+    attributes.iter().any(|attribute| {
+        attribute.path().is_ident("cfg")
+            && attribute.parse_args::<syn::Ident>().is_ok_and(|on| on == "test")
+    })
 }
 
 impl<'ast> Visit<'ast> for Named {
@@ -87,12 +110,14 @@ impl Files {
         let mut files = BTreeMap::new();
         for path in super::tidy::rust_files(folder) {
             let relative = path.strip_prefix(folder).expect("below the folder").with_extension("");
-            let mut module: Names = relative.iter().map(|part| part.to_string_lossy().into_owned()).collect();
+            let mut module: Names =
+                relative.iter().map(|part| part.to_string_lossy().into_owned()).collect();
             if module.iter().any(|part| part == "tests" || part.ends_with("_tests")) {
                 continue;
             }
             module.pop_if(|last| ["mod", "lib", "main"].contains(&last.as_str()));
-            let source = syn::parse_file(&std::fs::read_to_string(&path).expect("a file")).expect("Rust");
+            let source =
+                syn::parse_file(&std::fs::read_to_string(&path).expect("a file")).expect("Rust");
             let mut named = Named { module: module.clone(), ..Named::default() };
             named.visit_file(&source);
             files.insert(module, named);
@@ -105,7 +130,9 @@ impl Files {
         let depth = (0..=path.len()).rev().find(|depth| self.0.contains_key(&path[..*depth]))?;
         let (module, named) = self.0.get_key_value(&path[..depth])?;
         match path.get(depth).and_then(|name| named.reexports.get(name)) {
-            Some(elsewhere) if detours > 0 => self.defining(&[elsewhere, &path[depth + 1..]].concat(), detours - 1),
+            Some(elsewhere) if detours > 0 => {
+                self.defining(&[elsewhere, &path[depth + 1..]].concat(), detours - 1)
+            }
             _ => Some(module),
         }
     }
@@ -113,7 +140,11 @@ impl Files {
     fn arrows(&self) -> BTreeMap<&Names, BTreeSet<&Names>> {
         let from = |(module, named): (_, &Named)| {
             // What another crate has begins with its name, which no module here has: it would lead to the file itself, or to the root.
-            let to = named.paths.iter().filter_map(|path| self.defining(path, 5)).filter(|to| *to != module && !to.is_empty());
+            let to = named
+                .paths
+                .iter()
+                .filter_map(|path| self.defining(path, 5))
+                .filter(|to| *to != module && !to.is_empty());
             (module, to.collect())
         };
         self.0.iter().map(from).collect()
@@ -121,7 +152,10 @@ impl Files {
 }
 
 /// All that can be reached from a module.
-fn reached<'a>(arrows: &BTreeMap<&'a Names, BTreeSet<&'a Names>>, from: &'a Names) -> BTreeSet<&'a Names> {
+fn reached<'a>(
+    arrows: &BTreeMap<&'a Names, BTreeSet<&'a Names>>,
+    from: &'a Names,
+) -> BTreeSet<&'a Names> {
     let (mut reached, mut next) = (BTreeSet::new(), vec![from]);
     while let Some(module) = next.pop() {
         next.extend(arrows[module].iter().copied().filter(|to| reached.insert(*to)));
@@ -137,9 +171,15 @@ fn no_files_need_each_other() {
         let files = Files::read(&folder.join("src"));
         let arrows = files.arrows();
         count += arrows.values().map(BTreeSet::len).sum::<usize>();
-        let reach: BTreeMap<_, _> = arrows.keys().map(|module| (*module, reached(&arrows, module))).collect();
-        for (module, reached) in reach.iter().filter(|(module, reached)| reached.contains(*module)) {
-            let ring: Vec<_> = reached.iter().filter(|other| reach[*other].contains(module)).map(|other| other.join("/")).collect();
+        let reach: BTreeMap<_, _> =
+            arrows.keys().map(|module| (*module, reached(&arrows, module))).collect();
+        for (module, reached) in reach.iter().filter(|(module, reached)| reached.contains(*module))
+        {
+            let ring: Vec<_> = reached
+                .iter()
+                .filter(|other| reach[*other].contains(module))
+                .map(|other| other.join("/"))
+                .collect();
             rings.insert(format!("{name}: {}", ring.join(", ")));
         }
     }

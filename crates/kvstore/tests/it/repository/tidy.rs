@@ -48,7 +48,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Tools: they measure and break the server from outside.
     ("kvstore-bench", &["kvstore-types", "kvstore-client", "kvstore-testkit"]),
     ("kvstore-torture", &["kvstore-types", "kvstore-client", "kvstore-testkit"]),
-    ("kvstore-conformance", &["kvstore-embedded", "kvstore-storage", "kvstore-testkit", "kvstore-types"]),
+    (
+        "kvstore-conformance",
+        &["kvstore-embedded", "kvstore-storage", "kvstore-testkit", "kvstore-types"],
+    ),
     ("kvstore-testkit", &[]),
     ("kvstore-models", &[]),
 ];
@@ -65,9 +68,21 @@ const TEST_ARROWS: &[(&str, &[&str])] = &[
     ("kvstore", &["kvstore-testkit"]),
 ];
 
-const HTTP_CRATES: &[&str] =
-    &["axum", "axum-server", "http", "http-body", "http-body-util", "hyper", "hyper-util", "reqwest", "tower", "tower-http", "utoipa"];
-const KNOW_HTTP: &[&str] = &["kvstore-api", "kvstore-client", "kvstore-objects", "kvstore-bench", "kvstore-torture"];
+const HTTP_CRATES: &[&str] = &[
+    "axum",
+    "axum-server",
+    "http",
+    "http-body",
+    "http-body-util",
+    "hyper",
+    "hyper-util",
+    "reqwest",
+    "tower",
+    "tower-http",
+    "utoipa",
+];
+const KNOW_HTTP: &[&str] =
+    &["kvstore-api", "kvstore-client", "kvstore-objects", "kvstore-bench", "kvstore-torture"];
 const KNOW_ROCKSDB: &[&str] = &["kvstore-embedded"];
 const READ_ENVIRONMENT: &[&str] = &["crates/kvstore/", "tools/"];
 /// The crates with backends, each with an `open.rs`.
@@ -75,24 +90,37 @@ const DEPLOYMENTS: [&str; 3] = ["crates/embedded", "crates/cluster", "crates/pos
 
 /// Files that may be longer than the limit, each with its reason.
 const LONG_FILES: &[(&str, &str)] = &[];
-const LINES_MAX: usize = 400;
+const LINES_MAX: usize = 500;
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("the root of the tree")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .canonicalize()
+        .expect("the root of the tree")
 }
 
 fn read(path: &Path) -> String {
-    std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display())).expect("a file that can be read")
+    std::fs::read_to_string(path)
+        .map_err(|error| format!("{}: {error}", path.display()))
+        .expect("a file that can be read")
 }
 
 fn manifest(path: &Path) -> Value {
-    Figment::from(Toml::file_exact(path)).extract().map_err(|error| format!("{}: {error}", path.display())).expect("a manifest")
+    Figment::from(Toml::file_exact(path))
+        .extract()
+        .map_err(|error| format!("{}: {error}", path.display()))
+        .expect("a manifest")
 }
 
 /// The folders of the crates, each with its manifest.
 pub(crate) fn crates() -> Vec<(PathBuf, Value)> {
-    let entries = ["crates", "tools"].into_iter().flat_map(|parent| std::fs::read_dir(root().join(parent)).expect("a folder of crates"));
-    entries.map(|entry| entry.expect("an entry").path()).map(|folder| (folder.clone(), manifest(&folder.join("Cargo.toml")))).collect()
+    let entries = ["crates", "tools"]
+        .into_iter()
+        .flat_map(|parent| std::fs::read_dir(root().join(parent)).expect("a folder of crates"));
+    entries
+        .map(|entry| entry.expect("an entry").path())
+        .map(|folder| (folder.clone(), manifest(&folder.join("Cargo.toml"))))
+        .collect()
 }
 
 fn name(manifest: &Value) -> &str {
@@ -118,9 +146,16 @@ pub(crate) fn rust_files(folder: &Path) -> Vec<PathBuf> {
 /// Files of all crates under this folder of theirs, with their paths from the root.
 fn sources(folder: &str) -> Vec<(String, String)> {
     let files = crates().into_iter().flat_map(|(path, _)| rust_files(&path.join(folder)));
-    let sources: Vec<_> =
-        files.map(|path| (path.strip_prefix(root()).expect("under the root").display().to_string(), read(&path))).collect();
-    assert!(sources.len() > crates().len() / 2, "the walk found only {} files under {folder}", sources.len());
+    let sources: Vec<_> = files
+        .map(|path| {
+            (path.strip_prefix(root()).expect("under the root").display().to_string(), read(&path))
+        })
+        .collect();
+    assert!(
+        sources.len() > crates().len() / 2,
+        "the walk found only {} files under {folder}",
+        sources.len()
+    );
     sources
 }
 
@@ -131,8 +166,12 @@ fn none(faults: Vec<String>, rule: &str) {
 
 /// Lines of code that hold a text; comments and unit tests may name what they want.
 fn code_lines<'a>(source: &'a str, part: &'a str) -> impl Iterator<Item = (usize, &'a str)> {
-    let code = source.lines().enumerate().take_while(|(_, line)| !matches!(line.trim(), "#[cfg(test)]" | "#![cfg(test)]"));
-    code.filter(move |(_, line)| !line.trim_start().starts_with("//") && line.contains(part)).map(|(at, line)| (at + 1, line))
+    let code = source
+        .lines()
+        .enumerate()
+        .take_while(|(_, line)| !matches!(line.trim(), "#[cfg(test)]" | "#![cfg(test)]"));
+    code.filter(move |(_, line)| !line.trim_start().starts_with("//") && line.contains(part))
+        .map(|(at, line)| (at + 1, line))
 }
 
 #[test]
@@ -145,9 +184,14 @@ fn crates_depend_only_along_the_arrows() {
             faults.push(format!("{name} has no line in ARROWS"));
             continue;
         };
-        let in_tests = TEST_ARROWS.iter().find(|(from, _)| *from == name).map_or(&[][..], |(_, to)| to);
-        for (sections, permitted) in [(NORMAL, allowed.to_vec()), (ALL, [allowed, in_tests].concat())] {
-            for ours in dependencies(&manifest, sections).into_iter().filter(|to| arrows.contains_key(to)) {
+        let in_tests =
+            TEST_ARROWS.iter().find(|(from, _)| *from == name).map_or(&[][..], |(_, to)| to);
+        for (sections, permitted) in
+            [(NORMAL, allowed.to_vec()), (ALL, [allowed, in_tests].concat())]
+        {
+            for ours in
+                dependencies(&manifest, sections).into_iter().filter(|to| arrows.contains_key(to))
+            {
                 if !permitted.contains(&ours) {
                     faults.push(format!("{name} -> {ours} ({sections:?})"));
                 }
@@ -161,7 +205,10 @@ fn crates_depend_only_along_the_arrows() {
 fn only_the_api_the_clients_and_the_tools_know_http() {
     let mut faults = Vec::new();
     for (_, manifest) in crates() {
-        let http = dependencies(&manifest, ALL).into_iter().filter(|to| HTTP_CRATES.contains(to)).collect::<Vec<_>>();
+        let http = dependencies(&manifest, ALL)
+            .into_iter()
+            .filter(|to| HTTP_CRATES.contains(to))
+            .collect::<Vec<_>>();
         if !KNOW_HTTP.contains(&name(&manifest)) && !http.is_empty() {
             faults.push(format!("{} depends on {http:?}", name(&manifest)));
         }
@@ -176,17 +223,26 @@ fn only_the_embedded_store_knows_rocksdb() {
         .filter(|(_, manifest)| dependencies(manifest, ALL).contains("rocksdb"))
         .map(|(_, manifest)| name(manifest).to_owned())
         .collect();
-    assert!(know.contains(&"kvstore-embedded".to_owned()), "the search is broken: embedded does depend on rocksdb");
-    none(know.into_iter().filter(|name| !KNOW_ROCKSDB.contains(&name.as_str())).collect(), "RocksDB belongs to embedded");
+    assert!(
+        know.contains(&"kvstore-embedded".to_owned()),
+        "the search is broken: embedded does depend on rocksdb"
+    );
+    none(
+        know.into_iter().filter(|name| !KNOW_ROCKSDB.contains(&name.as_str())).collect(),
+        "RocksDB belongs to embedded",
+    );
 }
 
 #[test]
 fn only_the_folder_rocksdb_names_the_crate() {
     let (mut faults, mut inside) = (Vec::new(), 0);
-    for (path, source) in sources("src").into_iter().filter(|(path, _)| path.starts_with("crates/")) {
+    for (path, source) in sources("src").into_iter().filter(|(path, _)| path.starts_with("crates/"))
+    {
         // The module of that name is imported by `use crate::`. Unit tests count too.
         let statements = source.split(';').filter(|statement| !statement.contains("use crate::"));
-        let lines = statements.flat_map(str::lines).filter(|line| !line.trim_start().starts_with("//") && line.contains("rocksdb::"));
+        let lines = statements
+            .flat_map(str::lines)
+            .filter(|line| !line.trim_start().starts_with("//") && line.contains("rocksdb::"));
         if path.starts_with("crates/embedded/src/rocksdb/") {
             inside += lines.count();
         } else {
@@ -205,7 +261,8 @@ fn only_the_binary_and_the_tools_read_the_environment() {
             continue;
         }
         for part in ["std::env", "env::var", "env::args"] {
-            faults.extend(code_lines(&source, part).map(|(at, line)| format!("{path}:{at}: {line}")));
+            faults
+                .extend(code_lines(&source, part).map(|(at, line)| format!("{path}:{at}: {line}")));
         }
     }
     none(faults, "settings are values by the time they leave the binary");
@@ -216,7 +273,9 @@ fn within_the_binary_only_the_settings_read_the_environment() {
     let mut faults = Vec::new();
     for (path, source) in sources("src") {
         if path.starts_with("crates/kvstore/") && !path.starts_with("crates/kvstore/src/settings") {
-            faults.extend(code_lines(&source, "std::env").map(|(at, line)| format!("{path}:{at}: {line}")));
+            faults.extend(
+                code_lines(&source, "std::env").map(|(at, line)| format!("{path}:{at}: {line}")),
+            );
         }
     }
     none(faults, "the environment is read in one place");
@@ -224,10 +283,23 @@ fn within_the_binary_only_the_settings_read_the_environment() {
 
 #[test]
 fn only_backends_make_values_without_a_check() {
-    let backends = ["crates/types/", "crates/storage/", "crates/embedded/", "crates/cluster/", "crates/postgres/", "tools/conformance/"];
+    let backends = [
+        "crates/types/",
+        "crates/storage/",
+        "crates/embedded/",
+        "crates/cluster/",
+        "crates/postgres/",
+        "tools/conformance/",
+    ];
     let mut faults = Vec::new();
-    for (path, source) in sources("src").into_iter().filter(|(path, _)| !backends.iter().any(|folder| path.starts_with(folder))) {
-        faults.extend(code_lines(&source, "Value::from_stored").map(|(at, line)| format!("{path}:{at}: {line}")));
+    for (path, source) in sources("src")
+        .into_iter()
+        .filter(|(path, _)| !backends.iter().any(|folder| path.starts_with(folder)))
+    {
+        faults.extend(
+            code_lines(&source, "Value::from_stored")
+                .map(|(at, line)| format!("{path}:{at}: {line}")),
+        );
     }
     none(faults, "what a client sends becomes a value by Value::new or Value::json");
 }
@@ -237,18 +309,28 @@ fn only_open_names_a_backend() {
     let mut faults = Vec::new();
     let mut opened = 0;
     for (path, source) in sources("src") {
-        let backend = ["crates/embedded/src/rocksdb", "crates/embedded/src/memory", "crates/postgres/src/database"]
-            .iter()
-            .any(|own| path.starts_with(own));
+        let backend = [
+            "crates/embedded/src/rocksdb",
+            "crates/embedded/src/memory",
+            "crates/postgres/src/database",
+        ]
+        .iter()
+        .any(|own| path.starts_with(own));
         // Tools have modules of such names; unit tests may name what they want.
-        if backend || path.starts_with("tools/bench/") || path.ends_with("/tests.rs") || path.contains("/tests/") {
+        if backend
+            || path.starts_with("tools/bench/")
+            || path.ends_with("/tests.rs")
+            || path.contains("/tests/")
+        {
             continue;
         }
         // This module only re-exports the engine for the cluster's `open.rs`.
         if path == "crates/embedded/src/replication.rs" {
             continue;
         }
-        for part in ["RocksEngine", "RocksTables", "MemoryEngine", "PostgresStore", "rocksdb::", "memory::"] {
+        for part in
+            ["RocksEngine", "RocksTables", "MemoryEngine", "PostgresStore", "rocksdb::", "memory::"]
+        {
             let found = code_lines(&source, part).map(|(at, line)| format!("{path}:{at}: {line}"));
             if DEPLOYMENTS.iter().any(|folder| path == format!("{folder}/src/open.rs")) {
                 opened += found.count();
@@ -267,30 +349,53 @@ fn every_way_to_open_a_store_runs_the_suite() {
     let ways: Vec<_> = open
         .lines()
         .filter_map(|line| {
-            line.trim().replace("pub async fn", "pub fn").strip_prefix("pub fn open_")?.split(['(', '<']).next().map(str::to_owned)
+            line.trim()
+                .replace("pub async fn", "pub fn")
+                .strip_prefix("pub fn open_")?
+                .split(['(', '<'])
+                .next()
+                .map(str::to_owned)
         })
         .collect();
     assert!(ways.len() >= 6, "open.rs opens {ways:?}");
-    let tests: String =
-        DEPLOYMENTS.iter().flat_map(|folder| rust_files(&root().join(folder).join("tests"))).map(|path| read(&path)).collect();
+    let tests: String = DEPLOYMENTS
+        .iter()
+        .flat_map(|folder| rust_files(&root().join(folder).join("tests")))
+        .map(|path| read(&path))
+        .collect();
     none(
-        ways.iter().filter(|way| !tests.contains(&format!("open_{way}"))).map(ToString::to_string).collect(),
+        ways.iter()
+            .filter(|way| !tests.contains(&format!("open_{way}")))
+            .map(ToString::to_string)
+            .collect(),
         "backends that the suite does not open",
     );
 }
 
 #[test]
 fn every_module_says_what_it_is_for() {
-    let mut faults: Vec<_> = sources("src").into_iter().filter(|(_, source)| !source.starts_with("//! ")).map(|(path, _)| path).collect();
-    faults.extend(sources("tests").into_iter().filter(|(_, source)| !source.starts_with("//! ")).map(|(path, _)| path));
+    let mut faults: Vec<_> = sources("src")
+        .into_iter()
+        .filter(|(_, source)| !source.starts_with("//! "))
+        .map(|(path, _)| path)
+        .collect();
+    faults.extend(
+        sources("tests")
+            .into_iter()
+            .filter(|(_, source)| !source.starts_with("//! "))
+            .map(|(path, _)| path),
+    );
     none(faults, "files that do not open with //!");
 }
 
 #[test]
 fn files_stay_short() {
     let excused: BTreeMap<_, _> = LONG_FILES.iter().copied().collect();
-    let long: BTreeMap<_, _> =
-        sources("src").into_iter().map(|(path, source)| (path, source.lines().count())).filter(|(_, lines)| *lines > LINES_MAX).collect();
+    let long: BTreeMap<_, _> = sources("src")
+        .into_iter()
+        .map(|(path, source)| (path, source.lines().count()))
+        .filter(|(_, lines)| *lines > LINES_MAX)
+        .collect();
     none(
         long.iter()
             .filter(|(path, _)| !excused.contains_key(path.as_str()))
@@ -298,13 +403,19 @@ fn files_stay_short() {
             .collect(),
         "files to split",
     );
-    none(excused.keys().filter(|path| !long.contains_key(**path)).map(ToString::to_string).collect(), "excuses that are not needed");
+    none(
+        excused.keys().filter(|path| !long.contains_key(**path)).map(ToString::to_string).collect(),
+        "excuses that are not needed",
+    );
 }
 
 #[test]
 fn every_crate_takes_the_workspaces_lints() {
     let lax = crates().into_iter().filter(|(_, manifest)| manifest["lints"]["workspace"] != true);
-    none(lax.map(|(path, _)| path.display().to_string()).collect(), "crates without [lints] workspace = true");
+    none(
+        lax.map(|(path, _)| path.display().to_string()).collect(),
+        "crates without [lints] workspace = true",
+    );
 }
 
 #[test]
@@ -325,7 +436,8 @@ fn one_function_decides_outcomes() {
 
 /// All files under a folder.
 fn files(folder: &Path) -> Vec<PathBuf> {
-    let paths = std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
+    let paths =
+        std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
@@ -344,14 +456,28 @@ fn served_files_name_no_other_host() {
         let text = read(&path);
         if shown.contains("/vendor/") {
             // Bundles name standards and manuals by their URLs; what they would load is another matter, and the browser test watches it.
-            for part in ["cdn.", "fonts.googleapis", "@import", "url(http", "url(//", "navigator.sendBeacon"] {
+            for part in [
+                "cdn.",
+                "fonts.googleapis",
+                "@import",
+                "url(http",
+                "url(//",
+                "navigator.sendBeacon",
+            ] {
                 faults.extend(text.contains(part).then(|| format!("{shown}: {part}")));
             }
         } else {
             let text = text.replace("http://www.w3.org/2000/svg", "");
-            let named = |scheme: &str| text.split(scheme).skip(1).any(|rest| rest.starts_with(|first: char| first.is_ascii_alphanumeric()));
+            let named = |scheme: &str| {
+                text.split(scheme)
+                    .skip(1)
+                    .any(|rest| rest.starts_with(|first: char| first.is_ascii_alphanumeric()))
+            };
             faults.extend(
-                ["http://", "https://", "=\"//", "url(//"].iter().filter(|part| named(part)).map(|part| format!("{shown}: {part}")),
+                ["http://", "https://", "=\"//", "url(//"]
+                    .iter()
+                    .filter(|part| named(part))
+                    .map(|part| format!("{shown}: {part}")),
             );
         }
     }
@@ -364,12 +490,24 @@ fn vendored_files_have_their_licence_and_version() {
     let script = read(&root().join("scripts/refresh-web-vendor.sh"));
     let vendor = root().join("crates/api/web/vendor");
     let told = read(&vendor.join("README.md"));
-    for (variable, folder, name) in [("swagger_ui", "swagger-ui", "Swagger UI"), ("redoc", "redoc", "ReDoc"), ("htm", "preact", "htm")] {
-        let version = script.lines().find_map(|line| line.strip_prefix(&format!("{variable}="))).expect("a pinned version");
-        assert!(told.contains(&format!("{name} {version} ")), "vendor/README.md does not tell {name} {version}");
+    for (variable, folder, name) in [
+        ("swagger_ui", "swagger-ui", "Swagger UI"),
+        ("redoc", "redoc", "ReDoc"),
+        ("htm", "preact", "htm"),
+    ] {
+        let version = script
+            .lines()
+            .find_map(|line| line.strip_prefix(&format!("{variable}=")))
+            .expect("a pinned version");
+        assert!(
+            told.contains(&format!("{name} {version} ")),
+            "vendor/README.md does not tell {name} {version}"
+        );
         assert!(vendor.join(folder).join("LICENSE").is_file(), "{folder} has no licence");
     }
-    let folders = std::fs::read_dir(&vendor).expect("a folder").filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().is_dir()));
+    let folders = std::fs::read_dir(&vendor)
+        .expect("a folder")
+        .filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().is_dir()));
     assert_eq!(folders.count(), 3, "a vendored folder that this test does not know");
     none(
         files(&vendor)

@@ -37,15 +37,22 @@ fn changes_are_read_a_page_at_a_time_and_waited_for() {
     expect_exit(&server.client(&["delete", "user:1"], b""), 0);
     let page = changes(&server, &format!("cursor={begin}&prefix=user:"));
     let [put, delete] = &page["changes"].as_array().expect("a list")[..] else { panic!("{page}") };
-    assert_eq!((&put["type"], &put["key"], &put["value"], &put["version"]), (&"put".into(), &"user:1".into(), &"Ada".into(), &1.into()));
+    assert_eq!(
+        (&put["type"], &put["key"], &put["value"], &put["version"]),
+        (&"put".into(), &"user:1".into(), &"Ada".into(), &1.into())
+    );
     assert_eq!(delete, &serde_json::json!({ "type": "delete", "key": "user:1", "revision": 3 }));
     let place = cursor(&page);
     let waits = std::thread::scope(|scope| {
-        let waits = scope.spawn(|| changes(&server, &format!("cursor={place}&wait=50&keys_only=true")));
+        let waits =
+            scope.spawn(|| changes(&server, &format!("cursor={place}&wait=50&keys_only=true")));
         expect_exit(&server.client(&["put", "later", "y"], b""), 0);
         waits.join().expect("no panic")
     });
-    assert!(waits["changes"][0]["key"] == "later" && waits["changes"][0].get("value").is_none(), "{waits}");
+    assert!(
+        waits["changes"][0]["key"] == "later" && waits["changes"][0].get("value").is_none(),
+        "{waits}"
+    );
     for (query, status, detail) in [
         ("cursor=nonsense", " 400 ", "send `next_cursor` as it came"),
         ("cursor=0-1-0-0-1-40", " 410 ", "list the keys, and read on from there"),
@@ -55,7 +62,11 @@ fn changes_are_read_a_page_at_a_time_and_waited_for() {
         ("since=now", " 400 ", "cursor, initial, prefix, limit, wait, keys_only"),
     ] {
         let refused = server.http_get(&format!("/kv-store/v1/changes/?{query}"));
-        assert!(refused.lines().next().is_some_and(|line| line.contains(status)) && refused.contains(detail), "{query}: {refused}");
+        assert!(
+            refused.lines().next().is_some_and(|line| line.contains(status))
+                && refused.contains(detail),
+            "{query}: {refused}"
+        );
     }
     server.stop();
 }
@@ -98,7 +109,9 @@ fn listen(server: &Server, resumed: &str) -> BufReader<TcpStream> {
 
 pub(crate) fn listen_to(server: &Server, query: &str, resumed: &str) -> BufReader<TcpStream> {
     let mut stream = server.connect();
-    let head = format!("GET /kv-store/v1/changes/{query} HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n");
+    let head = format!(
+        "GET /kv-store/v1/changes/{query} HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n"
+    );
     write!(stream, "{head}{resumed}\r\n").expect("sent");
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
@@ -115,8 +128,16 @@ fn proxies_that_compress_are_asked_not_to_hold_events_back() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let mut stream = server.connect();
-    write!(stream, "GET /kv-store/v1/changes/ HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n").expect("sent");
-    let head: Vec<_> = BufReader::new(stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    write!(
+        stream,
+        "GET /kv-store/v1/changes/ HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n"
+    )
+    .expect("sent");
+    let head: Vec<_> = BufReader::new(stream)
+        .lines()
+        .map_while(Result::ok)
+        .take_while(|line| !line.is_empty())
+        .collect();
     assert!(head.iter().any(|line| line == "cache-control: no-store, no-transform"), "{head:?}");
     server.stop();
 }
@@ -128,7 +149,10 @@ fn events_are_sent_as_they_happen_resume_at_their_id_and_end_with_the_server() {
     let mut stream = listen(&server, "");
     // A JSON document may have line ends, and an event's data may not.
     let document = "{\"name\":\n\r\n  \"Ada\\n\"}";
-    expect_exit(&server.client(&["put", "doc", document, "--content-type", "application/json"], b""), 0);
+    expect_exit(
+        &server.client(&["put", "doc", document, "--content-type", "application/json"], b""),
+        0,
+    );
     let (id, first) = next_event(&mut stream);
     assert_eq!(first["changes"][0]["value"], serde_json::json!({ "name": "Ada\n" }), "{first}");
     expect_exit(&server.client(&["delete", "doc"], b""), 0);
@@ -147,13 +171,17 @@ fn events_are_sent_as_they_happen_resume_at_their_id_and_end_with_the_server() {
 #[test]
 fn listeners_that_do_not_read_keep_nobody_from_writing_nor_the_server_from_stopping() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--memory-mb", "64", "--drain-ms", "600000"]);
+    let server =
+        Server::start(&dir.path().join("data"), &["--memory-mb", "64", "--drain-ms", "600000"]);
     let unread: Vec<_> = (0..100).map(|_| listen(&server, "")).collect();
     // More than the system takes for all of them.
     let value = vec![b'x'; 1 << 20];
     for number in 0..60 {
         let mut writer = server.connect();
-        let head = format!("PUT /kv-store/v1/kv/{number}/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", value.len());
+        let head = format!(
+            "PUT /kv-store/v1/kv/{number}/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
+            value.len()
+        );
         writer.write_all(&[head.as_bytes(), &value].concat()).expect("sent");
         let mut status = [0; 12];
         writer.read_exact(&mut status).expect("a status");
@@ -173,13 +201,20 @@ fn large_changes_that_were_read_take_no_memory_once_they_are_sent() {
     let server = Server::start(&dir.path().join("data"), &["--memory-mb", "64"]);
     let begin = cursor(&changes(&server, ""));
     for number in 0..4 {
-        expect_exit(&server.client(&["put", &format!("large:{number}")], &vec![b'x'; VALUE_BYTES as usize]), 0);
+        expect_exit(
+            &server.client(&["put", &format!("large:{number}")], &vec![b'x'; VALUE_BYTES as usize]),
+            0,
+        );
     }
     std::thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
-                let mut events = listen(&server, &format!("Last-Event-ID: {begin}\r\n")).take(4 * VALUE_BYTES);
-                assert_eq!(std::io::copy(&mut events, &mut std::io::sink()).expect("readable"), 4 * VALUE_BYTES);
+                let mut events =
+                    listen(&server, &format!("Last-Event-ID: {begin}\r\n")).take(4 * VALUE_BYTES);
+                assert_eq!(
+                    std::io::copy(&mut events, &mut std::io::sink()).expect("readable"),
+                    4 * VALUE_BYTES
+                );
             });
         }
     });
@@ -198,7 +233,11 @@ fn who_does_not_wait_reads_changes_also_while_as_many_wait_as_may() {
     expect_exit(&server.client(&["put", "a", "x"], b""), 0);
     assert_eq!(changes(&server, &format!("cursor={place}"))["changes"][0]["key"], "a");
     let refused = server.http_get(&format!("/kv-store/v1/changes/?cursor={place}&wait=1"));
-    assert!(refused.starts_with("HTTP/1.1 503 ") && refused.contains(r#""reason":"too_many_listeners""#), "{refused}");
+    assert!(
+        refused.starts_with("HTTP/1.1 503 ")
+            && refused.contains(r#""reason":"too_many_listeners""#),
+        "{refused}"
+    );
     server.stop();
 }
 
@@ -212,7 +251,9 @@ fn watch_misses_nothing_while_the_server_is_away() {
     let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
     let (lines, said) = mpsc::channel();
     let out = BufReader::new(watch.stdout.take().expect("a pipe"));
-    std::thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| lines.send(line)));
+    std::thread::spawn(move || {
+        out.lines().map_while(Result::ok).try_for_each(|line| lines.send(line))
+    });
     // It has begun once it says something.
     let began = || {
         expect_exit(&server.client(&["put", "k0", "begun"], b""), 0);
@@ -229,7 +270,10 @@ fn watch_misses_nothing_while_the_server_is_away() {
     expect_exit(&server.client(&["put", "other", "x"], b""), 0);
     expect_exit(&server.client(&["put", "k1", "after\tit"], b""), 0);
     expect_exit(&server.client(&["delete", "k1"], b""), 0);
-    let heard: Vec<_> = std::iter::from_fn(|| said.recv_timeout(DEADLINE).ok()).filter(|line| !line.contains("k0")).take(2).collect();
+    let heard: Vec<_> = std::iter::from_fn(|| said.recv_timeout(DEADLINE).ok())
+        .filter(|line| !line.contains("k0"))
+        .take(2)
+        .collect();
     assert_eq!(heard, ["put\tk1\tafter\\tit", "delete\tk1"]);
     watch.kill().expect("it runs");
     watch.wait().expect("it ends");
@@ -240,7 +284,11 @@ fn watch_misses_nothing_while_the_server_is_away() {
 fn watch_ends_when_nobody_reads_it_any_more() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    let mut watch = kvstore(&["watch", "--url", &server.url]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
+    let mut watch = kvstore(&["watch", "--url", &server.url])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("it starts");
     drop(watch.stdout.take());
     wait_until("the watch ends", DEADLINE, || Ok(watch.try_wait()?.is_some())).expect("in time");
     assert!(watch.wait().expect("it has ended").success());

@@ -22,7 +22,9 @@ fn server() -> (Server, TempDir) {
 
 /// Stores the numbers of this range, in one batch.
 fn fill(server: &Server, prefix: &str, numbers: std::ops::Range<usize>) {
-    let lines: String = numbers.map(|number| format!("{{\"key\": \"{prefix}{number:04}\", \"value\": \"{number}\"}}\n")).collect();
+    let lines: String = numbers
+        .map(|number| format!("{{\"key\": \"{prefix}{number:04}\", \"value\": \"{number}\"}}\n"))
+        .collect();
     expect_exit(&server.client(&["batch", "-"], lines.as_bytes()), 0);
 }
 
@@ -46,7 +48,8 @@ fn stored(server: &Server, prefix: &str) -> BTreeMap<String, Value> {
     let mut entries = BTreeMap::new();
     for line in lines.lines() {
         let mut entry: BTreeMap<String, Value> = serde_json::from_str(line).expect("JSON");
-        let key = entry.remove("key").and_then(|key| key.as_str().map(str::to_owned)).expect("a key");
+        let key =
+            entry.remove("key").and_then(|key| key.as_str().map(str::to_owned)).expect("a key");
         entries.insert(key, entry.remove("value").expect("a value"));
     }
     entries
@@ -61,14 +64,25 @@ fn a_small_store_comes_in_one_answer_and_changes_follow() {
     expect_exit(&server.client(&["put", "other", "x"], b""), 0);
     let first = changes(&server, "initial=true&prefix=todo:&wait=50");
     let [put] = &first["changes"].as_array().expect("a list")[..] else { panic!("{first}") };
-    assert_eq!((&put["type"], &put["key"], &put["value"], &put["version"]), (&json!("put"), &json!("todo:1"), &json!("write"), &json!(1)));
+    assert_eq!(
+        (&put["type"], &put["key"], &put["value"], &put["version"]),
+        (&json!("put"), &json!("todo:1"), &json!("write"), &json!(1))
+    );
     assert_eq!((&first["current"], first.get("reset")), (&json!(true), None));
     expect_exit(&server.client(&["delete", "todo:1"], b""), 0);
     let second = changes(&server, &format!("initial=true&prefix=todo:&cursor={}", cursor(&first)));
-    assert_eq!((&second["changes"][0]["type"], &second["current"]), (&json!("delete"), &json!(true)), "{second}");
+    assert_eq!(
+        (&second["changes"][0]["type"], &second["current"]),
+        (&json!("delete"), &json!(true)),
+        "{second}"
+    );
     // The cursor is one for all readers.
     let plain = changes(&server, &format!("cursor={}", cursor(&first)));
-    assert_eq!((&plain["changes"][0]["type"], plain.get("current")), (&json!("delete"), None), "{plain}");
+    assert_eq!(
+        (&plain["changes"][0]["type"], plain.get("current")),
+        (&json!("delete"), None),
+        "{plain}"
+    );
     server.stop();
 }
 
@@ -83,7 +97,10 @@ fn a_reader_that_goes_away_at_each_third_event_gets_on_while_others_write() {
                 let numbers = (round * 137) % 1_000;
                 fill(&server, "k", numbers..numbers + 3);
                 fill(&server, "l", round..round + 1);
-                expect_exit(&server.client(&["delete", &format!("k{:04}", (round * 71) % 1_000)], b""), 0);
+                expect_exit(
+                    &server.client(&["delete", &format!("k{:04}", (round * 71) % 1_000)], b""),
+                    0,
+                );
                 if over.load(Ordering::SeqCst) {
                     break;
                 }
@@ -91,7 +108,8 @@ fn a_reader_that_goes_away_at_each_third_event_gets_on_while_others_write() {
         });
         let (mut id, mut pages) = (String::new(), 0);
         loop {
-            let resumed = if id.is_empty() { String::new() } else { format!("Last-Event-ID: {id}\r\n") };
+            let resumed =
+                if id.is_empty() { String::new() } else { format!("Last-Event-ID: {id}\r\n") };
             let mut stream = listen_to(&server, "?initial=true&limit=10", &resumed);
             for _ in 0..3 {
                 let (next, page) = next_event(&mut stream);
@@ -144,8 +162,13 @@ fn where_changes_are_not_kept_the_entries_come_anew() {
 fn watch_begins_with_what_is_there() {
     let (server, _dir) = server();
     fill(&server, "k", 0..2);
-    let mut watch = kvstore(&["watch", "k", "--initial", "--url", &server.url]).stdout(Stdio::piped()).spawn().expect("it starts");
-    let mut lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines().map(|line| line.expect("a line"));
+    let mut watch = kvstore(&["watch", "k", "--initial", "--url", &server.url])
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("it starts");
+    let mut lines = BufReader::new(watch.stdout.take().expect("a pipe"))
+        .lines()
+        .map(|line| line.expect("a line"));
     assert_eq!(lines.by_ref().take(2).collect::<Vec<_>>(), ["put\tk0000\t0", "put\tk0001\t1"]);
     expect_exit(&server.client(&["delete", "k0000"], b""), 0);
     assert_eq!(lines.next().as_deref(), Some("delete\tk0000"));

@@ -37,7 +37,10 @@ fn what_was_acknowledged_outlives_kill_9() {
     for round in 0..3 {
         let mut server = Server::start(&data, &[]);
         for earlier in 0..round {
-            assert_eq!(expect_exit(&server.client(&["get", &format!("k{earlier}")], b""), 0), earlier.to_string());
+            assert_eq!(
+                expect_exit(&server.client(&["get", &format!("k{earlier}")], b""), 0),
+                earlier.to_string()
+            );
         }
         expect_exit(&server.client(&["put", &format!("k{round}"), &round.to_string()], b""), 0);
         server.signal(Signal::KILL);
@@ -62,7 +65,11 @@ fn a_directory_that_cannot_be_used_is_refused() {
     std::fs::create_dir(&foreign).expect("a directory");
     std::fs::write(foreign.join("thesis.tex"), "words").expect("a file");
     assert!(serve_fails(&foreign, 3).contains("--data-dir"));
-    assert_eq!(std::fs::read_dir(&foreign).expect("it is there").count(), 1, "something was left in a foreign directory");
+    assert_eq!(
+        std::fs::read_dir(&foreign).expect("it is there").count(),
+        1,
+        "something was left in a foreign directory"
+    );
 
     let file = dir.path().join("file");
     std::fs::write(&file, "").expect("a file");
@@ -80,24 +87,35 @@ fn a_read_only_directory_is_refused_and_left_as_it_was() {
     server.stop();
 
     // Root may write where the mode forbids it, so the server is run by a user who owns nothing here.
-    let set_mode = |mode: &str| expect_exit(&run(shell(&format!("chmod -R {mode} '{}'", dir.path().display())), b""), 0);
+    let set_mode = |mode: &str| {
+        expect_exit(&run(shell(&format!("chmod -R {mode} '{}'", dir.path().display())), b""), 0)
+    };
     set_mode("a-w,a+rX");
     let binary = env!("CARGO_BIN_EXE_kvstore");
-    let serve = format!("exec '{binary}' serve --listen 127.0.0.1:0 --data-dir '{}'", data.display());
+    let serve =
+        format!("exec '{binary}' serve --listen 127.0.0.1:0 --data-dir '{}'", data.display());
     let output = if rustix::process::getuid().is_root() {
         let copy = dir.path().join("kvstore");
         set_mode("u+w");
         std::fs::copy(binary, &copy).expect("a copy that another user can run");
         set_mode("a-w,a+rX");
         let serve = serve.replace(binary, copy.to_str().expect("UTF-8"));
-        run(shell(&format!("exec setpriv --reuid=65534 --regid=65534 --clear-groups bash -c \"{serve}\"")), b"")
+        run(
+            shell(&format!(
+                "exec setpriv --reuid=65534 --regid=65534 --clear-groups bash -c \"{serve}\""
+            )),
+            b"",
+        )
     } else {
         run(shell(&serve), b"")
     };
     set_mode("u+w");
     expect_exit(&output, 3);
     let said = text(&output.stderr);
-    assert!(said.contains("belongs to") && said.contains(" -R ") && !said.contains("aside"), "{said}");
+    assert!(
+        said.contains("belongs to") && said.contains(" -R ") && !said.contains("aside"),
+        "{said}"
+    );
     let server = Server::start(&data, &[]);
     assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
     server.stop();
@@ -129,7 +147,8 @@ fn damaged_data_has_an_exit_code_of_its_own() {
     let server = Server::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.stop();
-    let manifests: Vec<_> = walk(&data).into_iter().filter(|path| name_of(path).starts_with("MANIFEST-")).collect();
+    let manifests: Vec<_> =
+        walk(&data).into_iter().filter(|path| name_of(path).starts_with("MANIFEST-")).collect();
     assert_eq!(manifests.len(), 1, "{manifests:?}");
     let mut bytes = std::fs::read(&manifests[0]).expect("a manifest");
     let middle = bytes.len() / 2;
@@ -139,7 +158,8 @@ fn damaged_data_has_an_exit_code_of_its_own() {
 }
 
 fn walk(dir: &Path) -> Vec<std::path::PathBuf> {
-    let entries = std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
+    let entries =
+        std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
     entries.flat_map(|path| if path.is_dir() { walk(&path) } else { vec![path] }).collect()
 }
 
@@ -156,9 +176,10 @@ fn half_a_put(server: &Server) -> std::net::TcpStream {
     eventually("the request is under way", || {
         let metrics = server.http_get("/metrics");
         // One of them is the request for the metrics themselves.
-        metrics
-            .lines()
-            .any(|line| line.strip_prefix("kvstore_requests_in_flight ").is_some_and(|n| n.trim().parse::<f64>().is_ok_and(|n| n >= 2.0)))
+        metrics.lines().any(|line| {
+            line.strip_prefix("kvstore_requests_in_flight ")
+                .is_some_and(|n| n.trim().parse::<f64>().is_ok_and(|n| n >= 2.0))
+        })
     });
     stream
 }
@@ -230,8 +251,15 @@ fn two_signals_at_once_count_as_one() {
 fn two_signals_in_quick_succession_do_not_abort() {
     let dir = TempDir::new().expect("a directory");
     let library = dir.path().join("destructor.so");
-    let source = "#include <stdlib.h>\n__attribute__((destructor)) static void run(void) { abort(); }\n";
-    expect_exit(&run(shell(&format!("cc -shared -fPIC -x c - -o '{}'", library.display())), source.as_bytes()), 0);
+    let source =
+        "#include <stdlib.h>\n__attribute__((destructor)) static void run(void) { abort(); }\n";
+    expect_exit(
+        &run(
+            shell(&format!("cc -shared -fPIC -x c - -o '{}'", library.display())),
+            source.as_bytes(),
+        ),
+        0,
+    );
     let environment = [("LD_PRELOAD", library.to_str().expect("UTF-8"))];
     let data = dir.path().join("data");
     Server::start_with(&data, &[], &environment).stop();
@@ -250,7 +278,10 @@ fn a_write_that_fails_ends_the_process_and_what_was_acknowledged_stays() {
     let data = dir.path().join("data");
     // No file may grow past 2 MiB: the log's next write fails in the middle, as it would on a broken disk.
     let binary = env!("CARGO_BIN_EXE_kvstore");
-    let line = format!("trap '' XFSZ; ulimit -f 2048; exec '{binary}' serve --listen 127.0.0.1:0 --data-dir '{}'", data.display());
+    let line = format!(
+        "trap '' XFSZ; ulimit -f 2048; exec '{binary}' serve --listen 127.0.0.1:0 --data-dir '{}'",
+        data.display()
+    );
     let mut server = Server::start_command(shell(&line));
     let value = vec![b'x'; 100_000];
     let mut acknowledged = 0;

@@ -69,7 +69,8 @@ fn too_many_large_bodies_are_refused_and_the_server_stays_within_its_memory() {
     let mut statuses: BTreeMap<Option<u16>, usize> = BTreeMap::new();
     let mut probes = 0_usize;
     thread::scope(|scope| {
-        let senders: Vec<_> = (0..CONNECTIONS).map(|_| scope.spawn(|| send(&server, &body))).collect();
+        let senders: Vec<_> =
+            (0..CONNECTIONS).map(|_| scope.spawn(|| send(&server, &body))).collect();
         let prober = scope.spawn(|| {
             let mut probes = 0;
             while !done.load(Ordering::Acquire) {
@@ -88,12 +89,22 @@ fn too_many_large_bodies_are_refused_and_the_server_stays_within_its_memory() {
 
     let count = |status: Option<u16>| statuses.get(&status).copied().unwrap_or(0);
     let (stored, refused) = (count(Some(200)), count(Some(503)));
-    assert_eq!(stored + refused + count(None), CONNECTIONS, "answers other than 200 and 503: {statuses:?}");
+    assert_eq!(
+        stored + refused + count(None),
+        CONNECTIONS,
+        "answers other than 200 and 503: {statuses:?}"
+    );
     assert!(refused > 0, "nothing was refused: {statuses:?}");
-    assert!(count(None) <= CONNECTIONS / 10, "too many were closed without an answer: {statuses:?}");
+    assert!(
+        count(None) <= CONNECTIONS / 10,
+        "too many were closed without an answer: {statuses:?}"
+    );
     assert!(probes > 0, "health was never asked");
     let peak_mb = server.memory_kib("VmHWM:") >> 10;
-    assert!(peak_mb <= MEMORY_MB + SLACK_MB, "the server held {peak_mb} MiB of a budget of {MEMORY_MB}; answers {statuses:?}");
+    assert!(
+        peak_mb <= MEMORY_MB + SLACK_MB,
+        "the server held {peak_mb} MiB of a budget of {MEMORY_MB}; answers {statuses:?}"
+    );
     expect_exit(&server.client(&["put", "after", "v"], b""), 0);
     let listed = expect_exit(&server.client(&["list", "--keys-only"], b""), 0);
     let expected = if stored > 0 { "a\nafter\nb\nc\nd\ne\n" } else { "after\n" };
@@ -112,7 +123,10 @@ fn large_batches_one_after_the_other_stay_within_the_memory() {
         assert_eq!(send(&server, &body), Some(200), "batch {batch}");
     }
     let peak_mb = server.memory_kib("VmHWM:") >> 10;
-    assert!(peak_mb <= MEMORY_MB + SLACK_MB, "the server held {peak_mb} MiB of a budget of {MEMORY_MB}");
+    assert!(
+        peak_mb <= MEMORY_MB + SLACK_MB,
+        "the server held {peak_mb} MiB of a budget of {MEMORY_MB}"
+    );
     server.stop();
 }
 
@@ -125,11 +139,16 @@ fn a_bulk_load_stays_within_the_memory_of_a_small_budget() {
     thread::scope(|scope| {
         for loader in 0..LOADERS {
             let server = &server;
-            scope.spawn(move || expect_exit(&server.client(&["import", "-"], lines(loader).as_bytes()), 0));
+            scope.spawn(move || {
+                expect_exit(&server.client(&["import", "-"], lines(loader).as_bytes()), 0)
+            });
         }
     });
     let peak_mb = server.memory_kib("VmHWM:").saturating_sub(server.memory_kib("RssFile:")) >> 10;
-    assert!(peak_mb <= MEMORY_MB + MEMORY_MB / 5, "the server held {peak_mb} MiB of a budget of {MEMORY_MB}");
+    assert!(
+        peak_mb <= MEMORY_MB + MEMORY_MB / 5,
+        "the server held {peak_mb} MiB of a budget of {MEMORY_MB}"
+    );
     server.stop();
 }
 
@@ -164,7 +183,8 @@ fn small_requests_for_large_answers_stay_within_the_memory_of_a_small_budget() {
     let mut answer = [0; 12];
     send(&many).read_exact(&mut answer).expect("an answer");
     assert_eq!(&answer, b"HTTP/1.1 413", "one key named 300 times");
-    let get = |path: &str| format!("GET /kv-store/v1/kv/{path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    let get =
+        |path: &str| format!("GET /kv-store/v1/kv/{path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     for request in [get("large:1?raw=true"), get("large:2"), get("?prefix=large")] {
         let mut unread: Vec<_> = (0..UNREAD).map(|_| send(&request)).collect();
         let mut statuses: BTreeMap<String, usize> = BTreeMap::new();
@@ -172,7 +192,10 @@ fn small_requests_for_large_answers_stay_within_the_memory_of_a_small_budget() {
             stream.read_exact(&mut answer).expect("an answer");
             *statuses.entry(String::from_utf8_lossy(&answer).into_owned()).or_default() += 1;
         }
-        assert!(statuses.contains_key("HTTP/1.1 200") && statuses.contains_key("HTTP/1.1 503"), "{request}: {statuses:?}");
+        assert!(
+            statuses.contains_key("HTTP/1.1 200") && statuses.contains_key("HTTP/1.1 503"),
+            "{request}: {statuses:?}"
+        );
         expect_exit(&server.client(&["put", "small", "v"], b""), 0);
         assert_eq!(expect_exit(&server.client(&["get", "small"], b""), 0), "v");
     }
@@ -200,7 +223,11 @@ fn large_values_that_were_read_take_no_memory_once_they_are_sent() {
     for _ in 0..8 {
         let mut clients: Vec<_> = (0..50).map(|n| (server.connect(), n % 40)).collect();
         for (client, n) in &mut clients {
-            write!(client, "GET /kv-store/v1/kv/v{n}/?raw=true HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("the request is sent");
+            write!(
+                client,
+                "GET /kv-store/v1/kv/v{n}/?raw=true HTTP/1.1\r\nHost: localhost\r\n\r\n"
+            )
+            .expect("the request is sent");
         }
         for (client, _) in &mut clients {
             // The answer has begun. Nobody reads the rest.

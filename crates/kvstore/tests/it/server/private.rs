@@ -23,7 +23,9 @@ fn mode(path: &Path) -> u32 {
 fn assert_private(path: &Path) {
     assert_eq!(mode(path) & 0o077, 0, "others can read {}", path.display());
     if path.is_dir() {
-        fs::read_dir(path).expect("a directory").for_each(|file| assert_private(&file.expect("a file").path()));
+        fs::read_dir(path)
+            .expect("a directory")
+            .for_each(|file| assert_private(&file.expect("a file").path()));
     }
 }
 
@@ -31,7 +33,8 @@ fn assert_private(path: &Path) {
 #[test]
 fn data_backups_and_restored_stores_are_for_their_user_alone() {
     let dir = TempDir::new().expect("a directory");
-    let (data, copy, restored) = (dir.path().join("new/data"), dir.path().join("copy"), dir.path().join("restored"));
+    let (data, copy, restored) =
+        (dir.path().join("new/data"), dir.path().join("copy"), dir.path().join("restored"));
     let server = Server::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     expect_exit(&server.client(&["backup", copy.to_str().expect("UTF-8")], b""), 0);
@@ -75,10 +78,20 @@ fn files_of_another_user_are_not_called_damaged() {
         fs::set_permissions(&path, was.permissions()).expect("as it was");
         expect_exit(&output, exit);
         let said = text(&output.stdout) + &text(&output.stderr);
-        assert!(said.contains(file) && said.contains("it belongs to") && said.contains(" -R "), "{file}, {verb:?}: {said}");
-        assert!(!said.contains("aside") && !said.contains("DAMAGED") && !said.contains("restore a backup"), "{file}, {verb:?}: {said}");
+        assert!(
+            said.contains(file) && said.contains("it belongs to") && said.contains(" -R "),
+            "{file}, {verb:?}: {said}"
+        );
+        assert!(
+            !said.contains("aside")
+                && !said.contains("DAMAGED")
+                && !said.contains("restore a backup"),
+            "{file}, {verb:?}: {said}"
+        );
     };
-    for file in ["LOCK", "IDENTITY", "CURRENT", "MARK", "db-000001", "db-000001/CURRENT", "db-000001/wal"] {
+    for file in
+        ["LOCK", "IDENTITY", "CURRENT", "MARK", "db-000001", "db-000001/CURRENT", "db-000001/wal"]
+    {
         refused(&data, file, &["serve", "--listen", "127.0.0.1:0", "--data-dir"], 3);
         refused(&data, file, &["check"], 3);
     }
@@ -97,7 +110,12 @@ fn a_data_directory_that_every_user_can_enter_is_closed_to_them() {
     for (was, becomes) in [(0o755, 0o750), (0o777, 0o770), (0o700, 0o700)] {
         fs::set_permissions(&data, Permissions::from_mode(was)).expect("ours");
         let server = Server::start(&data, &[]);
-        assert_eq!(server.said().contains("every user of this machine had access"), was != becomes, "{}", server.said());
+        assert_eq!(
+            server.said().contains("every user of this machine had access"),
+            was != becomes,
+            "{}",
+            server.said()
+        );
         assert_eq!(mode(&data), becomes);
         server.stop();
     }

@@ -10,7 +10,11 @@ type Case = (&'static [&'static str], &'static [(&'static str, &'static str)], &
 fn refused(arguments: &[&str], environment: &[(&str, &str)]) -> String {
     let dir = TempDir::new().expect("a directory");
     let mut command = kvstore(&["serve", "--data-dir"]);
-    command.arg(dir.path().join("data")).args(["--listen", "127.0.0.1:0"]).args(arguments).envs(environment.iter().copied());
+    command
+        .arg(dir.path().join("data"))
+        .args(["--listen", "127.0.0.1:0"])
+        .args(arguments)
+        .envs(environment.iter().copied());
     let output = run(command, b"");
     expect_exit(&output, 2);
     assert!(!dir.path().join("data").exists(), "a server that was refused made its data directory");
@@ -25,7 +29,11 @@ fn settings_that_cannot_be_meant_are_refused_with_advice() {
         (&[], &[("REPLICA_NODES", "[{\"url\":\"http://n2:8000\"}]")], "names one node"),
         (&[], &[("POSTGRES_HOST", "db")], "POSTGRES_HOST is set"),
         (&[], &[("KVSTORE_DATABASE_URL", "postgres://")], "KVSTORE_DATABASE_URL is set"),
-        (&["--storage", "postgres"], &[("KVSTORE_DATABASE_URL", "postgres://h"), ("POSTGRES_DB", "d")], "both"),
+        (
+            &["--storage", "postgres"],
+            &[("KVSTORE_DATABASE_URL", "postgres://h"), ("POSTGRES_DB", "d")],
+            "both",
+        ),
         (&["--memory-mb", "1"], &[], "at least 64"),
         (&["--memory-mb", "lots"], &[], "--memory-mb"),
         (&["--max-body-bytes", "10"], &[], "max_value_bytes"),
@@ -34,7 +42,11 @@ fn settings_that_cannot_be_meant_are_refused_with_advice() {
         (&["--backup-dir", "b", "--backup-every", "0h"], &[], "at least 1 second"),
         (&["--backup-dir", "b", "--backup-keep", "0"], &[], "at least 1"),
         (&["--backup-every", "6h"], &[], "give --backup-dir"),
-        (&["--storage", "postgres"], &[("KVSTORE_DATABASE_URL", "postgres://h"), ("KVSTORE_BACKUP_DIR", "b")], "pg_basebackup"),
+        (
+            &["--storage", "postgres"],
+            &[("KVSTORE_DATABASE_URL", "postgres://h"), ("KVSTORE_BACKUP_DIR", "b")],
+            "pg_basebackup",
+        ),
         (&["--log", "loud=shout"], &[], "log level"),
         (&["--config", "/nowhere.toml"], &[], "/nowhere.toml"),
         (&["--frobnicate"], &[], "--frobnicate"),
@@ -50,16 +62,28 @@ fn settings_that_cannot_be_meant_are_refused_with_advice() {
 fn a_log_level_that_is_not_known_does_not_switch_the_log_off() {
     let dir = TempDir::new().expect("a directory");
     let logs = |name: &str, arguments: &[&str], environment: &[(&str, &str)]| {
-        let server = Server::start_with(&dir.path().join(name), arguments, &[environment, &[("KVSTORE_NO_SETTING", "1")]].concat());
-        assert!(server.stop().contains("this variable is not a setting"), "{name}: a warning is missing");
+        let server = Server::start_with(
+            &dir.path().join(name),
+            arguments,
+            &[environment, &[("KVSTORE_NO_SETTING", "1")]].concat(),
+        );
+        assert!(
+            server.stop().contains("this variable is not a setting"),
+            "{name}: a warning is missing"
+        );
     };
     logs("warning", &["--log", "Warning"], &[]);
     logs("target", &[], &[("KVSTORE_LOG", "kvstore_storag=debug")]);
     let file = dir.path().join("kvstore.toml");
     std::fs::write(&file, "log = \"Info.\"\n").expect("a file");
-    for arguments in [&["--log", "verbose"][..], &["--log", ""], &["--config", file.to_str().expect("UTF-8")]] {
+    for arguments in
+        [&["--log", "verbose"][..], &["--log", ""], &["--config", file.to_str().expect("UTF-8")]]
+    {
         let said = refused(arguments, &[]);
-        assert!(said.contains("the log level") && said.contains("KVSTORE_LOG"), "{arguments:?} said {said}");
+        assert!(
+            said.contains("the log level") && said.contains("KVSTORE_LOG"),
+            "{arguments:?} said {said}"
+        );
     }
 }
 
@@ -79,7 +103,12 @@ fn variables_that_are_empty_or_of_a_kubernetes_service_count_as_not_given() {
         ("KVSTORE_CORS_ORIGINS", ""),
     ];
     let said = Server::start_with(&dir.path().join("data"), &[], &environment).stop();
-    assert!(said.contains("budget 512 MiB") && said.contains("\"stopped\"") && !said.contains("not a setting"), "{said}");
+    assert!(
+        said.contains("budget 512 MiB")
+            && said.contains("\"stopped\"")
+            && !said.contains("not a setting"),
+        "{said}"
+    );
     assert!(refused(&[], &[("KVSTORE_PORT", "eighty")]).contains("--port"), "a port that is none");
 }
 
@@ -92,8 +121,11 @@ fn commands_ask_the_server_that_the_environment_describes() {
     let file = dir.path().join("kvstore.toml");
     std::fs::write(&file, format!("port = {port}\n")).expect("a file");
     let anywhere = format!("0.0.0.0:{port}");
-    for (name, value) in [("KVSTORE_LISTEN", anywhere.as_str()), ("KVSTORE_PORT", &port), ("KVSTORE_CONFIG", file.to_str().expect("UTF-8"))]
-    {
+    for (name, value) in [
+        ("KVSTORE_LISTEN", anywhere.as_str()),
+        ("KVSTORE_PORT", &port),
+        ("KVSTORE_CONFIG", file.to_str().expect("UTF-8")),
+    ] {
         let mut command = kvstore(&["health"]);
         command.env(name, value);
         expect_exit(&run(command, b""), 0);
@@ -112,7 +144,11 @@ fn an_empty_variable_that_could_open_or_hide_a_store_is_refused_by_name() {
     command.env("KVSTORE_DATA_DIR", "");
     let output = run(command, b"");
     expect_exit(&output, 2);
-    assert!(text(&output.stderr).contains("KVSTORE_DATA_DIR is set and empty"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("KVSTORE_DATA_DIR is set and empty"),
+        "{}",
+        text(&output.stderr)
+    );
 }
 
 /// The server did not start after an upgrade.
@@ -138,7 +174,14 @@ fn listening_for_others_needs_a_token_or_a_word() {
     assert!(said.contains("KVSTORE_TOKEN") && said.contains("--insecure-no-auth"), "{said}");
 
     // With the word it gets as far as the data directory.
-    command = kvstore(&["serve", "--listen", "0.0.0.0:0", "--insecure-no-auth", "--data-dir", "/dev/null/x"]);
+    command = kvstore(&[
+        "serve",
+        "--listen",
+        "0.0.0.0:0",
+        "--insecure-no-auth",
+        "--data-dir",
+        "/dev/null/x",
+    ]);
     expect_exit(&run(command, b""), 3);
 }
 
@@ -146,10 +189,16 @@ fn listening_for_others_needs_a_token_or_a_word() {
 fn flags_go_before_the_environment_before_the_file() {
     let dir = TempDir::new().expect("a directory");
     let file = dir.path().join("kvstore.toml");
-    std::fs::write(&file, "max_value_bytes = 5\nmemory_mb = 100\nallowed_hosts = [\"kv.example\"]\nlog = \"warn\"\n").expect("a file");
+    std::fs::write(
+        &file,
+        "max_value_bytes = 5\nmemory_mb = 100\nallowed_hosts = [\"kv.example\"]\nlog = \"warn\"\n",
+    )
+    .expect("a file");
     let file = file.to_str().expect("UTF-8");
 
-    let put = |server: &Server, length: usize| server.client(&["put", "k", &"x".repeat(length)], b"").status.code();
+    let put = |server: &Server, length: usize| {
+        server.client(&["put", "k", &"x".repeat(length)], b"").status.code()
+    };
     let server = Server::start(&dir.path().join("a"), &["--config", file]);
     assert!(server.said().contains("100 MiB"), "{}", server.said());
     assert_eq!((put(&server, 5), put(&server, 6)), (Some(0), Some(2)), "the file's limit is 5");
@@ -157,10 +206,15 @@ fn flags_go_before_the_environment_before_the_file() {
 
     let environment = [("KVSTORE_MAX_VALUE_BYTES", "7"), ("KVSTORE_CONFIG", file)];
     let server = Server::start_with(&dir.path().join("b"), &[], &environment);
-    assert_eq!((put(&server, 7), put(&server, 8)), (Some(0), Some(2)), "the environment's limit is 7");
+    assert_eq!(
+        (put(&server, 7), put(&server, 8)),
+        (Some(0), Some(2)),
+        "the environment's limit is 7"
+    );
     server.stop();
 
-    let server = Server::start_with(&dir.path().join("c"), &["--max-value-bytes", "9"], &environment);
+    let server =
+        Server::start_with(&dir.path().join("c"), &["--max-value-bytes", "9"], &environment);
     assert_eq!((put(&server, 9), put(&server, 10)), (Some(0), Some(2)), "the flag's limit is 9");
     server.stop();
 }
@@ -169,7 +223,11 @@ fn flags_go_before_the_environment_before_the_file() {
 fn a_name_in_the_file_that_is_no_setting_is_an_error() {
     let dir = TempDir::new().expect("a directory");
     let file = dir.path().join("kvstore.toml");
-    for (content, advice) in [("memory_md = 100", "memory_md"), ("memory_mb = \"many\"", "memory_mb"), ("memory_mb =", "TOML")] {
+    for (content, advice) in [
+        ("memory_md = 100", "memory_md"),
+        ("memory_mb = \"many\"", "memory_mb"),
+        ("memory_mb =", "TOML"),
+    ] {
         std::fs::write(&file, content).expect("a file");
         let said = refused(&["--config", file.to_str().expect("UTF-8")], &[]);
         assert!(said.contains(advice), "{content} said {said}");
@@ -187,7 +245,8 @@ fn a_variable_that_is_no_setting_is_reported() {
 #[test]
 fn with_a_token_nobody_gets_in_without_it() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "secret-token")]);
+    let server =
+        Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "secret-token")]);
     for wrong in [&["put", "k", "v"][..], &["put", "k", "v", "--token", "secret-tokem"]] {
         let output = server.client(wrong, b"");
         expect_exit(&output, 2);

@@ -17,8 +17,14 @@ fn the_banners_curl_works_as_it_stands() {
     let data = dir.path().join("data");
     let server = Server::start(&data, &[]);
     let banner = server.said();
-    assert!(banner.contains(data.to_str().expect("UTF-8")), "the data directory is not in {banner}");
-    let line = banner.lines().find_map(|line| line.trim_start().strip_prefix("try ")).expect("a line with a curl");
+    assert!(
+        banner.contains(data.to_str().expect("UTF-8")),
+        "the data directory is not in {banner}"
+    );
+    let line = banner
+        .lines()
+        .find_map(|line| line.trim_start().strip_prefix("try "))
+        .expect("a line with a curl");
     let mut shell = std::process::Command::new("bash");
     shell.args(["-c", &format!("{} --silent --show-error --fail", line.trim())]);
     let entry: Value = serde_json::from_str(&expect_exit(&run(shell, b""), 0)).expect("an entry");
@@ -31,10 +37,16 @@ fn the_banners_curl_works_as_it_stands() {
 fn logs_are_json_where_no_terminal_reads_them() {
     let dir = TempDir::new().expect("a directory");
     let said = Server::start(&dir.path().join("data"), &[]).stop();
-    let events: Vec<Value> =
-        said.lines().filter(|line| line.starts_with('{')).map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    let events: Vec<Value> = said
+        .lines()
+        .filter(|line| line.starts_with('{'))
+        .map(|line| serde_json::from_str(line).expect("JSON"))
+        .collect();
     for message in ["serving", "stopped"] {
-        assert!(events.iter().any(|event| event["message"] == message && event["level"] == "INFO"), "no {message} in {said}");
+        assert!(
+            events.iter().any(|event| event["message"] == message && event["level"] == "INFO"),
+            "no {message} in {said}"
+        );
     }
 }
 
@@ -43,16 +55,44 @@ fn logs_are_json_where_no_terminal_reads_them() {
 fn requests_are_answered_while_nobody_reads_the_log() {
     for ends in [true, false] {
         let dir = TempDir::new().expect("a directory");
-        let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--log", "info,requests=debug", "--data-dir"]);
+        let mut command = kvstore(&[
+            "serve",
+            "--listen",
+            "127.0.0.1:0",
+            "--log",
+            "info,requests=debug",
+            "--data-dir",
+        ]);
         command.arg(dir.path().join("data"));
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the server starts");
+        let mut child = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("the server starts");
         let mut log = BufReader::new(child.stderr.take().expect("a pipe")).lines();
-        let api = log.by_ref().map(|line| line.expect("a line")).find(|line| line.trim_start().starts_with("API")).expect("a URL");
-        let url = format!("{}livez", api.split_whitespace().last().expect("a URL").trim_end_matches("kv-store/v1/"));
+        let api = log
+            .by_ref()
+            .map(|line| line.expect("a line"))
+            .find(|line| line.trim_start().starts_with("API"))
+            .expect("a URL");
+        let url = format!(
+            "{}livez",
+            api.split_whitespace().last().expect("a URL").trim_end_matches("kv-store/v1/")
+        );
         let _unread = (!ends).then_some(log);
 
         let mut requests = std::process::Command::new("curl");
-        requests.args(["--silent", "--show-error", "--fail", "--max-time", "30", "--output", "/dev/null", &format!("{url}?[1-2000]")]);
+        requests.args([
+            "--silent",
+            "--show-error",
+            "--fail",
+            "--max-time",
+            "30",
+            "--output",
+            "/dev/null",
+            &format!("{url}?[1-2000]"),
+        ]);
         expect_exit(&run(requests, b""), 0);
         let pid = Pid::from_child(&child);
         kill_process(pid, Signal::TERM).expect("the process is there");
@@ -61,7 +101,11 @@ fn requests_are_answered_while_nobody_reads_the_log() {
             status = child.try_wait().expect("a child");
             status.is_some()
         });
-        assert_eq!(status.and_then(|status| status.code()), Some(0), "the reader of the log ended: {ends}");
+        assert_eq!(
+            status.and_then(|status| status.code()),
+            Some(0),
+            "the reader of the log ended: {ends}"
+        );
     }
 }
 

@@ -29,7 +29,8 @@ struct Files {
 
 impl Files {
     fn new() -> Self {
-        let (dir, authority) = (TempDir::new().expect("a folder"), Authority::new().expect("an authority"));
+        let (dir, authority) =
+            (TempDir::new().expect("a folder"), Authority::new().expect("an authority"));
         let (certificate, key) = issue(&authority, dir.path());
         Self { dir, authority, certificate, key }
     }
@@ -39,7 +40,8 @@ impl Files {
     }
 
     fn serve(&self, arguments: &[&str]) -> Server {
-        let (certificate, key) = (self.certificate.display().to_string(), self.key.display().to_string());
+        let (certificate, key) =
+            (self.certificate.display().to_string(), self.key.display().to_string());
         let environment = [("KVSTORE_TLS_CERT", &*certificate), ("KVSTORE_TLS_KEY", &*key)];
         Server::start_with(&self.path("data"), arguments, &environment)
     }
@@ -47,21 +49,32 @@ impl Files {
     /// What curl gets, which trusts the authority.
     fn curl(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new("curl");
-        command.args(["-sS", "--max-time", "60", "--cacert"]).arg(self.authority.file()).args(arguments);
+        command
+            .args(["-sS", "--max-time", "60", "--cacert"])
+            .arg(self.authority.file())
+            .args(arguments);
         run(command, b"")
     }
 }
 
 fn issue(authority: &Authority, folder: &Path) -> (PathBuf, PathBuf) {
-    authority.issue(&["localhost", "127.0.0.1"]).and_then(|issued| issued.write_to(folder)).expect("files")
+    authority
+        .issue(&["localhost", "127.0.0.1"])
+        .and_then(|issued| issued.write_to(folder))
+        .expect("files")
 }
 
 /// What `openssl s_client` says of a connection to a server.
 fn s_client(server: &Server, arguments: &[&str]) -> String {
     let mut command = Command::new("openssl");
-    command.args(["s_client", "-ign_eof", "-connect", server.url.trim_start_matches("https://")]).args(arguments);
+    command
+        .args(["s_client", "-ign_eof", "-connect", server.url.trim_start_matches("https://")])
+        .args(arguments);
     // With an answer come the tickets of TLS 1.3.
-    text(&run(command, b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").stdout)
+    text(
+        &run(command, b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            .stdout,
+    )
 }
 
 fn metric(page: &str, name: &str) -> f64 {
@@ -75,7 +88,15 @@ fn curl_openssl_and_the_command_line_speak_https_with_the_server() {
     let server = files.serve(&[]);
     assert!(server.url.starts_with("https://127.0.0.1:"), "{}", server.url);
     let url = format!("{}/kv-store/v1/kv/k/", server.url);
-    let put = files.curl(&["-X", "PUT", &url, "-H", "Content-Type: application/json", "-d", r#"{"value": "in secret"}"#]);
+    let put = files.curl(&[
+        "-X",
+        "PUT",
+        &url,
+        "-H",
+        "Content-Type: application/json",
+        "-d",
+        r#"{"value": "in secret"}"#,
+    ]);
     assert!(expect_exit(&put, 0).contains(r#""version":1"#));
     // Three requests on one connection, the second of them for hyper.
     let raw = format!("{url}?raw=true");
@@ -85,7 +106,19 @@ fn curl_openssl_and_the_command_line_speak_https_with_the_server() {
     let large = files.path("large");
     fs::write(&large, vec![b'x'; 3 << 20]).expect("a file");
     let upload = format!("@{}", large.display());
-    expect_exit(&files.curl(&["-f", "-X", "PUT", &raw, "-H", "Content-Type: text/plain", "--data-binary", &upload]), 0);
+    expect_exit(
+        &files.curl(&[
+            "-f",
+            "-X",
+            "PUT",
+            &raw,
+            "-H",
+            "Content-Type: text/plain",
+            "--data-binary",
+            &upload,
+        ]),
+        0,
+    );
     assert_eq!(files.curl(&[&raw]).stdout.len(), 3 << 20);
 
     let mut command = kvstore(&["get", "k", "--url", &server.url]);
@@ -97,17 +130,31 @@ fn curl_openssl_and_the_command_line_speak_https_with_the_server() {
 
     // The health check of a container knows the server by its certificate.
     let mut beside = kvstore(&["health"]);
-    beside.env("KVSTORE_LISTEN", server.url.trim_start_matches("https://")).env("KVSTORE_TLS_CERT", &files.certificate);
+    beside
+        .env("KVSTORE_LISTEN", server.url.trim_start_matches("https://"))
+        .env("KVSTORE_TLS_CERT", &files.certificate);
     expect_exit(&run(beside, b""), 0);
 
     let metrics = expect_exit(&files.curl(&[&format!("{}/metrics", server.url)]), 0);
-    assert!(metric(&metrics, "kvstore_tls_certificate_expiry_timestamp_seconds") > 1e9, "{metrics}");
-    assert!(metric(&metrics, "kvstore_tls_handshakes_failed_total") >= 1.0, "one client did not trust it: {metrics}");
+    assert!(
+        metric(&metrics, "kvstore_tls_certificate_expiry_timestamp_seconds") > 1e9,
+        "{metrics}"
+    );
+    assert!(
+        metric(&metrics, "kvstore_tls_handshakes_failed_total") >= 1.0,
+        "one client did not trust it: {metrics}"
+    );
 
     for version in ["-tls1_2", "-tls1_3"] {
         let session = files.path(version).display().to_string();
-        assert!(s_client(&server, &[version, "-sess_out", &session]).contains("New, TLSv1"), "{version}");
-        assert!(s_client(&server, &[version, "-sess_in", &session]).contains("Reused, TLSv1"), "{version}");
+        assert!(
+            s_client(&server, &[version, "-sess_out", &session]).contains("New, TLSv1"),
+            "{version}"
+        );
+        assert!(
+            s_client(&server, &[version, "-sess_in", &session]).contains("Reused, TLSv1"),
+            "{version}"
+        );
     }
     server.stop();
 }
@@ -116,12 +163,17 @@ fn curl_openssl_and_the_command_line_speak_https_with_the_server() {
 fn plain_http_is_told_to_use_https() {
     let files = Files::new();
     let server = files.serve(&[]);
-    let answer = files.curl(&["-i", &format!("{}/kv-store/v1/kv/k/", server.url.replace("https", "http"))]);
+    let answer =
+        files.curl(&["-i", &format!("{}/kv-store/v1/kv/k/", server.url.replace("https", "http"))]);
     let answer = expect_exit(&answer, 0);
     assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("https://"), "{answer}");
     let refused = run(kvstore(&["get", "k", "--url", &server.url.replace("https", "http")]), b"");
     expect_exit(&refused, 2);
-    assert!(text(&refused.stderr).contains("Begin the URL with https://"), "{}", text(&refused.stderr));
+    assert!(
+        text(&refused.stderr).contains("Begin the URL with https://"),
+        "{}",
+        text(&refused.stderr)
+    );
     server.stop();
 }
 
@@ -131,14 +183,21 @@ fn a_handshake_that_is_never_finished_gives_way() {
     let files = Files::new();
     let server = files.serve(&["--max-connections", "2"]);
     let address = server.url.trim_start_matches("https://");
-    let mut silent: Vec<_> = (0..4).map(|_| std::net::TcpStream::connect(address).expect("the server listens")).collect();
+    let mut silent: Vec<_> = (0..4)
+        .map(|_| std::net::TcpStream::connect(address).expect("the server listens"))
+        .collect();
     for stream in &mut silent {
         // The beginning of a record.
         stream.write_all(&[0x16, 3, 1, 2, 0, 1]).expect("it is sent");
         stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
     }
     expect_exit(&files.curl(&["-f", &format!("{}/kv-store/v1/kv/", server.url)]), 0);
-    let closed = silent.iter_mut().filter_map(|stream| stream.read(&mut [0]).ok()).take(2).filter(|read| *read == 0).count();
+    let closed = silent
+        .iter_mut()
+        .filter_map(|stream| stream.read(&mut [0]).ok())
+        .take(2)
+        .filter(|read| *read == 0)
+        .count();
     assert_eq!(closed, 2, "the first ones lost their places");
     server.stop();
 }
@@ -164,7 +223,8 @@ fn a_certificate_is_replaced_under_load_and_a_broken_one_is_refused() {
             eventually(what, || served.load(Ordering::Relaxed) > before + 4);
         };
         go_on("requests are answered");
-        let certificate = |text: &str| text.split("-----").nth(2).map(str::to_owned).expect("a certificate");
+        let certificate =
+            |text: &str| text.split("-----").nth(2).map(str::to_owned).expect("a certificate");
         let first = certificate(&shown());
         issue(&files.authority, files.dir.path());
         server.signal(Signal::HUP);
@@ -191,22 +251,38 @@ fn files_that_cannot_be_used_are_named_with_the_cure() {
     let (_, other_key) = issue(&files.authority, &other);
     let sealed = files.path("sealed.pem");
     let mut command = Command::new("openssl");
-    command.args(["pkey", "-aes256", "-passout", "pass:secret", "-out"]).arg(&sealed).arg("-in").arg(&files.key);
+    command
+        .args(["pkey", "-aes256", "-passout", "pass:secret", "-out"])
+        .arg(&sealed)
+        .arg("-in")
+        .arg(&files.key);
     expect_exit(&run(command, b""), 0);
     let [certificate, key, other_key, sealed, data] =
-        [&files.certificate, &files.key, &other_key, &sealed, &files.path("data")].map(|path| path.display().to_string());
+        [&files.certificate, &files.key, &other_key, &sealed, &files.path("data")]
+            .map(|path| path.display().to_string());
     for (arguments, reason) in [
         (&["--tls-cert", &*certificate][..], "give the file with the key as --tls-key"),
         (&["--tls-key", &key], "give the file with it as --tls-cert"),
-        (&["--tls-cert", &certificate, "--tls-key", &other_key], "is not the one of the certificate"),
+        (
+            &["--tls-cert", &certificate, "--tls-key", &other_key],
+            "is not the one of the certificate",
+        ),
         (&["--tls-cert", &certificate, "--tls-key", &sealed], "has a passphrase"),
         (&["--tls-cert", &certificate, "--tls-key", &certificate], "holds no key"),
         (&["--tls-cert", &key, "--tls-key", &key], "holds no certificate"),
         (&["--tls-cert", "/nowhere.pem", "--tls-key", &key], "/nowhere.pem can't be read"),
         (&["--tls-cert", &certificate, "--tls-key", "/nowhere.pem"], "/nowhere.pem can't be read"),
-        (&["--tls-cert", &certificate, "--tls-key", &key, "--tls-self-signed"], "leave one of them out"),
+        (
+            &["--tls-cert", &certificate, "--tls-key", &key, "--tls-self-signed"],
+            "leave one of them out",
+        ),
     ] {
-        let refused = run(kvstore(&[&["serve", "--listen", "127.0.0.1:0", "--data-dir", &data], arguments].concat()), b"");
+        let refused = run(
+            kvstore(
+                &[&["serve", "--listen", "127.0.0.1:0", "--data-dir", &data], arguments].concat(),
+            ),
+            b"",
+        );
         expect_exit(&refused, 2);
         let said = text(&refused.stderr);
         assert!(said.contains(reason) && said.lines().count() == 1, "{arguments:?} said {said}");
@@ -218,21 +294,33 @@ fn a_certificate_that_ends_is_warned_about() {
     let files = Files::new();
     let write = |parameters: &CertificateParams| {
         let key = KeyPair::generate().expect("a key");
-        fs::write(&files.certificate, parameters.self_signed(&key).expect("a certificate").pem()).expect("a file");
+        fs::write(&files.certificate, parameters.self_signed(&key).expect("a certificate").pem())
+            .expect("a file");
         fs::write(&files.key, key.serialize_pem()).expect("a file");
     };
     let mut parameters = CertificateParams::new(["localhost".to_owned()]).expect("a name");
     let now = Duration::from_secs(SystemClock::default().wall().whole_seconds().unsigned_abs());
     parameters.not_after = (UNIX_EPOCH + now + Duration::from_secs(3 * 86_400)).into();
     write(&parameters);
-    for (warning, level) in [("the TLS certificate ends soon", "WARNING"), ("the TLS certificate has expired", "PROBLEM")] {
+    for (warning, level) in [
+        ("the TLS certificate ends soon", "WARNING"),
+        ("the TLS certificate has expired", "PROBLEM"),
+    ] {
         let server = files.serve(&[]);
         server.wait_for(warning);
         server.stop();
         let mut doctor = kvstore(&["doctor", "--listen", "127.0.0.1:0", "--data-dir"]);
-        doctor.arg(files.path("data")).arg("--tls-cert").arg(&files.certificate).arg("--tls-key").arg(&files.key);
+        doctor
+            .arg(files.path("data"))
+            .arg("--tls-cert")
+            .arg(&files.certificate)
+            .arg("--tls-key")
+            .arg(&files.key);
         let said = text(&run(doctor, b"").stdout);
-        assert!(said.lines().any(|line| line.starts_with(level) && line.contains(" tls ")), "{said}");
+        assert!(
+            said.lines().any(|line| line.starts_with(level) && line.contains(" tls ")),
+            "{said}"
+        );
         parameters.not_after = date_time_ymd(2001, 1, 1);
         write(&parameters);
     }
@@ -263,7 +351,11 @@ fn a_self_signed_certificate_is_made_once_and_trusted_by_its_file() {
         let mode = |path: &Path| fs::metadata(path).expect("a file").permissions().mode() & 0o777;
         assert_eq!((mode(&data.join("tls")), mode(&data.join("tls/key.pem"))), (0o700, 0o600));
         let content = fs::read_to_string(&file).expect("a certificate");
-        assert_eq!(*made.get_or_insert_with(|| content.clone()), content, "the second start keeps it");
+        assert_eq!(
+            *made.get_or_insert_with(|| content.clone()),
+            content,
+            "the second start keeps it"
+        );
         server.stop();
     }
 }
@@ -305,10 +397,14 @@ fn a_cluster_over_tls_elects_a_leader_and_takes_writes_at_a_follower() {
     eventually("there is a leader", || servers.iter().any(leads));
     let (leaders, followers): (Vec<_>, Vec<_>) = servers.into_iter().partition(leads);
     let [one, two] = &followers[..] else { panic!("{} nodes do not lead", followers.len()) };
-    eventually("a follower takes a write", || ask(&files, one, &["put", "k", "v"]).status.success());
+    eventually("a follower takes a write", || {
+        ask(&files, one, &["put", "k", "v"]).status.success()
+    });
     assert_eq!(expect_exit(&ask(&files, two, &["get", "k"]), 0), "v");
     leaders.into_iter().for_each(|leader| drop(leader.stop()));
-    eventually("the others elect another one", || ask(&files, two, &["put", "k", "w"]).status.success());
+    eventually("the others elect another one", || {
+        ask(&files, two, &["put", "k", "w"]).status.success()
+    });
     assert_eq!(expect_exit(&ask(&files, one, &["get", "k"]), 0), "w");
 }
 
@@ -317,9 +413,11 @@ fn a_cluster_over_tls_elects_a_leader_and_takes_writes_at_a_follower() {
 fn a_cluster_is_given_certificates_node_by_node() {
     let files = Files::new();
     let nodes = three("http");
-    let mut servers: Vec<_> = nodes.iter().map(|own| start_node(&files, &nodes, own, false)).collect();
+    let mut servers: Vec<_> =
+        nodes.iter().map(|own| start_node(&files, &nodes, own, false)).collect();
     for (at, own) in nodes.iter().enumerate() {
-        let takes_writes = |server: &Server| ask(&files, server, &["put", "k", own]).status.success();
+        let takes_writes =
+            |server: &Server| ask(&files, server, &["put", "k", own]).status.success();
         eventually("each node takes writes", || servers.iter().all(takes_writes));
         servers.remove(at).stop();
         servers.insert(at, start_node(&files, &nodes, own, true));

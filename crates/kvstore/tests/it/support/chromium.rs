@@ -1,6 +1,10 @@
 //! A headless Chromium that reaches this machine and nothing else, driven over chromedriver's WebDriver protocol. Both are Debian's.
 
-#![expect(clippy::indexing_slicing, clippy::panic, reason = "a test may fail loudly, in its helpers too")]
+#![expect(
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "a test may fail loudly, in its helpers too"
+)]
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -120,7 +124,8 @@ impl Chromium {
             "goog:loggingPrefs": { "browser": "ALL", "performance": "ALL" },
             "timeouts": { "script": millis, "pageLoad": millis },
         });
-        let session = browser.call("POST", "/session", &json!({ "capabilities": { "alwaysMatch": wanted } }));
+        let session =
+            browser.call("POST", "/session", &json!({ "capabilities": { "alwaysMatch": wanted } }));
         browser.session = session["sessionId"].as_str().expect("a session").to_owned();
         browser
     }
@@ -141,13 +146,22 @@ impl Chromium {
 
     /// The handles of all tabs.
     pub(crate) fn tabs(&self) -> Vec<String> {
-        let handles = self.call("GET", &format!("/session/{}/window/handles", self.session), &Value::Null);
-        handles.as_array().expect("handles").iter().map(|handle| handle.as_str().expect("a handle").to_owned()).collect()
+        let handles =
+            self.call("GET", &format!("/session/{}/window/handles", self.session), &Value::Null);
+        handles
+            .as_array()
+            .expect("handles")
+            .iter()
+            .map(|handle| handle.as_str().expect("a handle").to_owned())
+            .collect()
     }
 
     /// Opens an empty tab; gives its handle. It is not shown yet.
     fn new_tab(&self) -> String {
-        self.ask("window/new", &json!({ "type": "tab" }))["handle"].as_str().expect("a handle").to_owned()
+        self.ask("window/new", &json!({ "type": "tab" }))["handle"]
+            .as_str()
+            .expect("a handle")
+            .to_owned()
     }
 
     /// Brings a tab to the front, which hides the others. What follows is done in it.
@@ -183,7 +197,10 @@ impl Chromium {
             Ok(answer == Ok(Value::Bool(true)))
         });
         if found.is_err() {
-            panic!("not in time: {what}: {answer:?}; the page says: {}", self.run("return document.body.innerText.slice(0, 2000)"));
+            panic!(
+                "not in time: {what}: {answer:?}; the page says: {}",
+                self.run("return document.body.innerText.slice(0, 2000)")
+            );
         }
     }
 
@@ -192,9 +209,12 @@ impl Chromium {
     pub(crate) fn click(&self, selector: &str) {
         self.wait(selector, &format!("document.querySelector({}) !== null", json!(selector)));
         let begun = Instant::now();
-        while let Err(error) = self.try_ask(&format!("element/{}/click", self.find(selector)), &json!({})) {
+        while let Err(error) =
+            self.try_ask(&format!("element/{}/click", self.find(selector)), &json!({}))
+        {
             // The page may have replaced it since it was found, or its dialog may not be open yet.
-            let may_pass = ["stale element", "not interactable"].iter().any(|cause| error.contains(cause));
+            let may_pass =
+                ["stale element", "not interactable"].iter().any(|cause| error.contains(cause));
             assert!(may_pass && begun.elapsed() < DEADLINE, "a click on {selector}: {error}");
         }
     }
@@ -205,14 +225,20 @@ impl Chromium {
         self.wait(selector, &format!("document.querySelector({}) !== null", json!(selector)));
         let element = self.find(selector);
         // U+E009 is the control key; U+E000 lets go of it. Clearing a field by WebDriver escapes React's notice.
-        self.ask(&format!("element/{element}/value"), &json!({ "text": format!("\u{e009}a\u{e000}\u{e003}{text}") }));
+        self.ask(
+            &format!("element/{element}/value"),
+            &json!({ "text": format!("\u{e009}a\u{e000}\u{e003}{text}") }),
+        );
     }
 
     /// Replaces what is in a field by pasting.
     #[track_caller]
     pub(crate) fn paste_in(&self, selector: &str, text: &str) {
         self.type_in(selector, "");
-        self.ask("goog/cdp/execute", &json!({ "cmd": "Input.insertText", "params": { "text": text } }));
+        self.ask(
+            "goog/cdp/execute",
+            &json!({ "cmd": "Input.insertText", "params": { "text": text } }),
+        );
     }
 
     fn find(&self, selector: &str) -> String {
@@ -223,7 +249,10 @@ impl Chromium {
     /// Pretends that the reader prefers a dark or a light page.
     pub(crate) fn prefer(&self, scheme: &str) {
         let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
-        self.ask("goog/cdp/execute", &json!({ "cmd": "Emulation.setEmulatedMedia", "params": features }));
+        self.ask(
+            "goog/cdp/execute",
+            &json!({ "cmd": "Emulation.setEmulatedMedia", "params": features }),
+        );
     }
 
     pub(crate) fn resize(&self, width: u32, height: u32) {
@@ -233,28 +262,36 @@ impl Chromium {
     /// Saves what is seen as `<name>.png` in the folder that `KVSTORE_TEST_SCREENSHOTS` names, if it names one.
     pub(crate) fn picture(&self, name: &str) {
         let Some(folder) = std::env::var_os("KVSTORE_TEST_SCREENSHOTS") else { return };
-        let encoded = self.call("GET", &format!("/session/{}/screenshot", self.session), &Value::Null);
+        let encoded =
+            self.call("GET", &format!("/session/{}/screenshot", self.session), &Value::Null);
         let path = std::path::Path::new(&folder).join(format!("{name}.png"));
         let bytes = STANDARD.decode(encoded.as_str().expect("a picture")).expect("base64");
-        std::fs::write(&path, bytes).map_err(|error| format!("{}: {error}", path.display())).expect("the picture is saved");
+        std::fs::write(&path, bytes)
+            .map_err(|error| format!("{}: {error}", path.display()))
+            .expect("the picture is saved");
     }
 
     /// What the console has said since it was last asked, but for what pages only tell.
     pub(crate) fn complaints(&self) -> Vec<String> {
         let entries = self.ask("se/log", &json!({ "type": "browser" }));
         let entries = entries.as_array().expect("a log").iter();
-        entries.filter(|entry| entry["level"] != "INFO" && entry["level"] != "DEBUG").map(Value::to_string).collect()
+        entries
+            .filter(|entry| entry["level"] != "INFO" && entry["level"] != "DEBUG")
+            .map(Value::to_string)
+            .collect()
     }
 
     /// The URLs that were asked for since it was last asked, those that were refused included.
     pub(crate) fn requests(&self) -> Vec<String> {
         let entries = self.ask("se/log", &json!({ "type": "performance" }));
         let events = entries.as_array().expect("a log").iter().map(|entry| {
-            let event: Value = serde_json::from_str(entry["message"].as_str().expect("an event")).expect("JSON");
+            let event: Value =
+                serde_json::from_str(entry["message"].as_str().expect("an event")).expect("JSON");
             event["message"].clone()
         });
         let sent = events.filter(|event| event["method"] == "Network.requestWillBeSent");
-        sent.map(|event| event["params"]["request"]["url"].as_str().expect("a URL").to_owned()).collect()
+        sent.map(|event| event["params"]["request"]["url"].as_str().expect("a URL").to_owned())
+            .collect()
     }
 
     /// A command of the session.
@@ -277,11 +314,22 @@ impl Chromium {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let mut stream = TcpStream::connect(&self.address).map_err(|error| error.to_string())?;
         stream.set_read_timeout(Some(2 * DEADLINE)).map_err(|error| error.to_string())?;
-        let head = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}", self.address, body.len());
-        write!(stream, "{head}\r\nContent-Type: application/json\r\n\r\n{body}").map_err(|error| error.to_string())?;
+        let head = format!(
+            "{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}",
+            self.address,
+            body.len()
+        );
+        write!(stream, "{head}\r\nContent-Type: application/json\r\n\r\n{body}")
+            .map_err(|error| error.to_string())?;
         let answer = read_body(stream)?;
-        let value = serde_json::from_slice::<Value>(&answer).map_err(|error| error.to_string())?["value"].take();
-        if value["error"].is_string() { Err(format!("{}: {}", value["error"], value["message"])) } else { Ok(value) }
+        let value =
+            serde_json::from_slice::<Value>(&answer).map_err(|error| error.to_string())?["value"]
+                .take();
+        if value["error"].is_string() {
+            Err(format!("{}: {}", value["error"], value["message"]))
+        } else {
+            Ok(value)
+        }
     }
 }
 
@@ -315,5 +363,8 @@ fn read_body(stream: TcpStream) -> Result<Vec<u8>, String> {
 }
 
 fn port_in(line: &str) -> Option<u16> {
-    line.strip_prefix("ChromeDriver was started successfully on port ")?.trim_end_matches('.').parse().ok()
+    line.strip_prefix("ChromeDriver was started successfully on port ")?
+        .trim_end_matches('.')
+        .parse()
+        .ok()
 }

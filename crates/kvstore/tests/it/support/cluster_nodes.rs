@@ -15,7 +15,10 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     pub(crate) fn new(count: usize) -> Self {
-        Self { dir: TempDir::new().expect("a directory"), ports: (0..count).map(|_| free_port().expect("a port")).collect() }
+        Self {
+            dir: TempDir::new().expect("a directory"),
+            ports: (0..count).map(|_| free_port().expect("a port")).collect(),
+        }
     }
 
     pub(crate) fn data(&self, node: usize) -> PathBuf {
@@ -52,7 +55,8 @@ impl Nodes {
 
     /// Runs `kvstore cluster` on the directory of a stopped node.
     pub(crate) fn offline(&self, verb: &str, node: usize, code: i32) -> String {
-        let mut command = kvstore(&["cluster", verb, "--listen", &self.address(node), "--data-dir"]);
+        let mut command =
+            kvstore(&["cluster", verb, "--listen", &self.address(node), "--data-dir"]);
         let output = run(
             {
                 command.arg(self.data(node));

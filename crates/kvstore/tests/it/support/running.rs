@@ -32,7 +32,12 @@ pub(crate) fn kvstore(arguments: &[&str]) -> Command {
 
 /// Runs a command to its end. One that does not come to it is killed, so that the test tells what it said.
 pub(crate) fn run(mut command: Command, stdin: &[u8]) -> Output {
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command starts");
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the command starts");
     let mut pipe = child.stdin.take().expect("a pipe");
     let bytes = stdin.to_vec();
     let writer = std::thread::spawn(move || {
@@ -61,7 +66,13 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 /// Asserts how a command ended, and gives its stdout.
 #[track_caller]
 pub(crate) fn expect_exit(output: &Output, code: i32) -> String {
-    assert_eq!(output.status.code(), Some(code), "stdout: {}\nstderr: {}", text(&output.stdout), text(&output.stderr));
+    assert_eq!(
+        output.status.code(),
+        Some(code),
+        "stdout: {}\nstderr: {}",
+        text(&output.stdout),
+        text(&output.stderr)
+    );
     text(&output.stdout)
 }
 
@@ -85,7 +96,11 @@ impl Server {
         Self::start_with(data_dir, arguments, &[])
     }
 
-    pub(crate) fn start_with(data_dir: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Self {
+    pub(crate) fn start_with(
+        data_dir: &Path,
+        arguments: &[&str],
+        environment: &[(&str, &str)],
+    ) -> Self {
         let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
         command.arg(data_dir).args(arguments).envs(environment.iter().copied());
         Self::start_command(command)
@@ -93,7 +108,12 @@ impl Server {
 
     /// Starts a server by a command of the test's own.
     pub(crate) fn start_command(mut command: Command) -> Self {
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the server starts");
+        let mut child = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("the server starts");
         let stderr = child.stderr.take().expect("a pipe");
         let said = Arc::new((Mutex::new(Said::default()), Condvar::new()));
         std::thread::spawn({
@@ -102,8 +122,16 @@ impl Server {
         });
         let mut server = Self { child, said, url: String::new() };
         let banner = server.wait_for("stop     Ctrl-C");
-        let line = banner.lines().find(|line| line.trim_start().starts_with("API")).expect("the banner has the API's URL");
-        server.url = line.split_whitespace().last().expect("a URL").trim_end_matches("/kv-store/v1/").to_owned();
+        let line = banner
+            .lines()
+            .find(|line| line.trim_start().starts_with("API"))
+            .expect("the banner has the API's URL");
+        server.url = line
+            .split_whitespace()
+            .last()
+            .expect("a URL")
+            .trim_end_matches("/kv-store/v1/")
+            .to_owned();
         server
     }
 
@@ -112,8 +140,13 @@ impl Server {
         let (said, changed) = &*self.said;
         let guard = said.lock().expect("no panic while listening");
         let waiting = |said: &mut Said| !said.closed && !said.text.contains(part);
-        let (guard, timeout) = changed.wait_timeout_while(guard, DEADLINE, waiting).expect("no panic while listening");
-        assert!(!timeout.timed_out() && guard.text.contains(part), "the server did not say {part:?}, but: {}", guard.text);
+        let (guard, timeout) =
+            changed.wait_timeout_while(guard, DEADLINE, waiting).expect("no panic while listening");
+        assert!(
+            !timeout.timed_out() && guard.text.contains(part),
+            "the server did not say {part:?}, but: {}",
+            guard.text
+        );
         guard.text.clone()
     }
 
@@ -133,7 +166,9 @@ impl Server {
     pub(crate) fn wait(&mut self) -> ExitStatus {
         let (said, changed) = &*self.said;
         let guard = said.lock().expect("no panic while listening");
-        let (said, timeout) = changed.wait_timeout_while(guard, DEADLINE, |said| !said.closed).expect("no panic while listening");
+        let (said, timeout) = changed
+            .wait_timeout_while(guard, DEADLINE, |said| !said.closed)
+            .expect("no panic while listening");
         assert!(!timeout.timed_out(), "the server did not end, and said {}", said.text);
         drop(said);
         self.child.wait().expect("an exit status")
@@ -156,7 +191,8 @@ impl Server {
     }
 
     pub(crate) fn connect(&self) -> TcpStream {
-        let stream = TcpStream::connect(self.url.trim_start_matches("http://")).expect("the server listens");
+        let stream =
+            TcpStream::connect(self.url.trim_start_matches("http://")).expect("the server listens");
         stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
         stream
     }
@@ -164,7 +200,8 @@ impl Server {
     /// The whole answer to a GET, head and body.
     pub(crate) fn http_get(&self, path: &str) -> String {
         let mut stream = self.connect();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("the request is sent");
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            .expect("the request is sent");
         let mut bytes = Vec::new();
         stream.read_to_end(&mut bytes).expect("an answer");
         text(&bytes)
@@ -172,8 +209,12 @@ impl Server {
 
     /// A line of the process's status in /proc, in KiB.
     pub(crate) fn memory_kib(&self, field: &str) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("the process is there");
-        let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("a line of /proc/<pid>/status");
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))
+            .expect("the process is there");
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix(field))
+            .expect("a line of /proc/<pid>/status");
         line.split_whitespace().find_map(|word| word.parse().ok()).expect("a number")
     }
 }

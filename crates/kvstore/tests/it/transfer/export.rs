@@ -32,11 +32,20 @@ fn an_export_is_what_was_imported_in_the_order_of_keys() {
     assert_eq!(text(&exported.stderr), "12000 entries exported\n");
     assert_eq!(lines.lines().count(), 12_000);
     assert!(lines.lines().is_sorted(), "the keys are in order");
-    assert_eq!(lines.lines().next(), Some("{\"key\":\"k00000\",\"value\":\"/w==\",\"encoding\":\"base64\"}"));
+    assert_eq!(
+        lines.lines().next(),
+        Some("{\"key\":\"k00000\",\"value\":\"/w==\",\"encoding\":\"base64\"}")
+    );
     let other = Server::start(&dir.path().join("other"), &[]);
     expect_exit(&other.client(&["import", "-"], lines.as_bytes()), 0);
-    assert!(expect_exit(&other.client(&["export"], b""), 0) == lines, "the export of the import differs");
-    let part = expect_exit(&server.client(&["export", "--prefix", "k00", "--start", "k00990", "--end", "k01005"], b""), 0);
+    assert!(
+        expect_exit(&other.client(&["export"], b""), 0) == lines,
+        "the export of the import differs"
+    );
+    let part = expect_exit(
+        &server.client(&["export", "--prefix", "k00", "--start", "k00990", "--end", "k01005"], b""),
+        0,
+    );
     assert_eq!(part.lines().count(), 10, "{part}");
     other.stop();
     server.stop();
@@ -47,9 +56,16 @@ fn metadata_is_kept_where_it_is_asked_for() {
     let (server, _dir) = server(3);
     let lines = expect_exit(&server.client(&["export", "--with-metadata"], b""), 0);
     let listed = expect_exit(&server.client(&["list", "-o", "json"], b""), 0);
-    let parsed = |text: &str| text.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")).collect::<Vec<_>>();
+    let parsed = |text: &str| {
+        text.lines()
+            .map(|line| serde_json::from_str::<Value>(line).expect("JSON"))
+            .collect::<Vec<_>>()
+    };
     assert_eq!(parsed(&lines), parsed(&listed));
-    assert!(parsed(&lines).iter().all(|entry| entry["version"] == 1 && entry["updated_at"].is_string()), "{lines}");
+    assert!(
+        parsed(&lines).iter().all(|entry| entry["version"] == 1 && entry["updated_at"].is_string()),
+        "{lines}"
+    );
     server.stop();
 }
 
@@ -62,9 +78,18 @@ fn an_export_of_a_later_version_is_imported_without_its_new_members() {
         let other = Server::start(&dir.path().join(name), &[]);
         let imported = other.client(&[&["import", "-"], how].concat(), tomorrow.as_bytes());
         assert_eq!(expect_exit(&imported, 0), "3 entries stored\n");
-        assert!(text(&imported.stderr).contains("3 entries had members that this version does not know"), "{}", text(&imported.stderr));
+        assert!(
+            text(&imported.stderr)
+                .contains("3 entries had members that this version does not know"),
+            "{}",
+            text(&imported.stderr)
+        );
         let export = [&["export"], how].concat();
-        assert_eq!(expect_exit(&other.client(&export, b""), 0), expect_exit(&server.client(&export, b""), 0), "{name}");
+        assert_eq!(
+            expect_exit(&other.client(&export, b""), 0),
+            expect_exit(&server.client(&export, b""), 0),
+            "{name}"
+        );
         other.stop();
     }
     server.stop();
@@ -76,7 +101,13 @@ fn a_document_that_ends_with_a_line_break_is_one_line_and_comes_back_byte_for_by
     let (server, dir) = server(0);
     let documents: [&[u8]; 3] = [b"{\n  \"a\": 1\n}\n", b"{\"a\": 1}\n", b"\r\nnull"];
     for (at, document) in documents.iter().enumerate() {
-        expect_exit(&server.client(&["put", &at.to_string(), "-", "--content-type", "application/json"], document), 0);
+        expect_exit(
+            &server.client(
+                &["put", &at.to_string(), "-", "--content-type", "application/json"],
+                document,
+            ),
+            0,
+        );
     }
     for (name, how) in [("values", &[][..]), ("entries", &["--with-metadata"])] {
         let lines = expect_exit(&server.client(&[&["export"], how].concat(), b""), 0);
@@ -84,7 +115,11 @@ fn a_document_that_ends_with_a_line_break_is_one_line_and_comes_back_byte_for_by
         let other = Server::start(&dir.path().join(name), &[]);
         expect_exit(&other.client(&[&["import", "-"], how].concat(), lines.as_bytes()), 0);
         for (at, document) in documents.iter().enumerate() {
-            assert_eq!(other.client(&["get", &at.to_string()], b"").stdout, *document, "{at} of {name}");
+            assert_eq!(
+                other.client(&["get", &at.to_string()], b"").stdout,
+                *document,
+                "{at} of {name}"
+            );
         }
         other.stop();
     }
@@ -106,20 +141,35 @@ fn a_store_is_restored_exactly_into_an_empty_one_and_only_there() {
 
     let other = Server::start(&dir.path().join("other"), &[]);
     expect_exit(&other.client(&["import", "--dry-run", "--with-metadata", path], b""), 0);
-    assert_eq!(expect_exit(&other.client(&["import", "--with-metadata", path], b""), 0), "5000 entries stored\n");
-    assert!(expect_exit(&other.client(&["export", "--with-metadata"], b""), 0) == lines, "the restored store differs");
+    assert_eq!(
+        expect_exit(&other.client(&["import", "--with-metadata", path], b""), 0),
+        "5000 entries stored\n"
+    );
+    assert!(
+        expect_exit(&other.client(&["export", "--with-metadata"], b""), 0) == lines,
+        "the restored store differs"
+    );
     // Again: all of it is there.
     expect_exit(&other.client(&["import", "--with-metadata", path], b""), 0);
     let put = expect_exit(&other.client(&["put", "k00001", "later"], b""), 0);
     assert!(put.contains("version 4"), "{put}");
     let refused = other.client(&["import", "--with-metadata", path], b"");
     expect_exit(&refused, 2);
-    assert!(text(&refused.stderr).contains("something else was written"), "{}", text(&refused.stderr));
+    assert!(
+        text(&refused.stderr).contains("something else was written"),
+        "{}",
+        text(&refused.stderr)
+    );
     // Lines without metadata are no entries.
     let third = Server::start(&dir.path().join("third"), &[]);
-    let refused = third.client(&["import", "--with-metadata", "-"], b"{\"key\":\"a\",\"value\":\"1\"}\n");
+    let refused =
+        third.client(&["import", "--with-metadata", "-"], b"{\"key\":\"a\",\"value\":\"1\"}\n");
     expect_exit(&refused, 2);
-    assert!(text(&refused.stderr).contains("line 1: it has no version"), "{}", text(&refused.stderr));
+    assert!(
+        text(&refused.stderr).contains("line 1: it has no version"),
+        "{}",
+        text(&refused.stderr)
+    );
     for server in [server, other, third] {
         server.stop();
     }
@@ -157,7 +207,11 @@ fn large_server(dir: &TempDir) -> Server {
 fn on_the_small_disk(dir: &TempDir, server: &Server, script: &str) -> std::process::Output {
     let disk = dir.path().join("disk");
     std::fs::create_dir_all(&disk).expect("a directory");
-    let line = format!("cd '{}' && {{ K='{}'; {script}\n}}", disk.display(), env!("CARGO_BIN_EXE_kvstore"));
+    let line = format!(
+        "cd '{}' && {{ K='{}'; {script}\n}}",
+        disk.display(),
+        env!("CARGO_BIN_EXE_kvstore")
+    );
     run(on_a_small_disk(&disk, &line, &server.url), b"")
 }
 
@@ -178,18 +232,32 @@ fn an_export_to_a_full_disk_counts_what_is_there_and_can_be_gone_on_with() {
         );
         let output = on_the_small_disk(&dir, &server, &script);
         let (said, told) = (expect_exit(&output, 0), text(&output.stderr));
-        let counted = told.split_once("the export stopped after ").and_then(|(_, rest)| rest.split(' ').next()).expect("a count");
+        let counted = told
+            .split_once("the export stopped after ")
+            .and_then(|(_, rest)| rest.split(' ').next())
+            .expect("a count");
         assert!((1_000..12_000).contains(&counted.parse::<usize>().expect("a number")), "{told}");
         let expected = format!(
             "code 2\n{name}.export-state\n{name}.part\n{counted} read: {counted} would be stored, 0 had expired, 0 can't be stored\n\
              code 2\n12000 entries exported\ncode 0\n{name}\n"
         );
         assert_eq!(said, expected, "{told}");
-        assert!(told.contains("No space left on device") && told.contains("--resume") && told.contains("make room"), "{told}");
-        assert!(told.contains("broke off, and ") && told.contains("going on after the key \"k"), "{told}");
+        assert!(
+            told.contains("No space left on device")
+                && told.contains("--resume")
+                && told.contains("make room"),
+            "{told}"
+        );
+        assert!(
+            told.contains("broke off, and ") && told.contains("going on after the key \"k"),
+            "{told}"
+        );
         let other = Server::start(&dir.path().join(format!("other-{name}")), &[]);
         expect_exit(&other.client(&["import", outside.to_str().expect("UTF-8")], b""), 0);
-        assert!(expect_exit(&other.client(&["export"], b""), 0) == lines, "{name} differs from an export that did not break off");
+        assert!(
+            expect_exit(&other.client(&["export"], b""), 0) == lines,
+            "{name} differs from an export that did not break off"
+        );
         other.stop();
     }
     server.stop();
@@ -204,10 +272,15 @@ fn an_export_is_not_gone_on_with_as_another_one() {
         '--prefix k --with-metadata' '--prefix k --url http://localhost:1' ''; do $K export all --resume $other; echo code $?; done; \
         [ \"$before\" = \"$(cksum <all.part)\" ] && ls -A; rm all.export-state; $K export all --prefix k --resume; echo code $?";
     // The server goes by a second name.
-    let script = script.replace("http://localhost:1", &server.url.replace("127.0.0.1", "localhost"));
+    let script =
+        script.replace("http://localhost:1", &server.url.replace("127.0.0.1", "localhost"));
     let output = on_the_small_disk(&dir, &server, &script);
     let told = text(&output.stderr);
-    assert_eq!(expect_exit(&output, 0), format!("{}all.export-state\nall.part\ncode 2\n", "code 2\n".repeat(6)), "{told}");
+    assert_eq!(
+        expect_exit(&output, 0),
+        format!("{}all.export-state\nall.part\ncode 2\n", "code 2\n".repeat(6)),
+        "{told}"
+    );
     let url = &server.url;
     for other in [
         format!(
@@ -235,7 +308,9 @@ fn a_part_of_another_program_is_left_alone() {
     };
     let (part, precious) = (dir.path().join("all.part"), dir.path().join("precious"));
     std::fs::write(&part, "precious").expect("a file");
-    for how in [&["export", "all"][..], &["export", "all", "--force"], &["export", "all", "--resume"]] {
+    for how in
+        [&["export", "all"][..], &["export", "all", "--force"], &["export", "all", "--resume"]]
+    {
         let output = export(how);
         expect_exit(&output, 2);
         let told = text(&output.stderr);
@@ -265,8 +340,15 @@ fn a_file_is_replaced_once_the_new_one_is_whole() {
     let told = text(&output.stderr);
     let expected = "code 2\ncode 2\ncode 2\nold\n12000 entries exported\ncode 0\nall\n12000\n600\n10 entries exported\n10\ncode 2\n";
     assert_eq!(expect_exit(&output, 0), expected, "{told}");
-    assert!(told.contains("is there already; replace it with --force") && told.contains("is a directory"), "{told}");
-    assert!(told.contains("broke off, and it is there; replace it with --force in place of --resume"), "{told}");
+    assert!(
+        told.contains("is there already; replace it with --force")
+            && told.contains("is a directory"),
+        "{told}"
+    );
+    assert!(
+        told.contains("broke off, and it is there; replace it with --force in place of --resume"),
+        "{told}"
+    );
     server.stop();
 }
 
@@ -278,7 +360,11 @@ fn an_export_of_nothing_is_a_whole_file_of_its_kind() {
         let path = file.to_str().expect("UTF-8");
         let output = server.client(&["export", path, "--prefix", "nobody", "--resume"], b"");
         assert_eq!(expect_exit(&output, 0), "0 entries exported\n");
-        assert!(text(&output.stderr).contains("beginning at its start"), "{}", text(&output.stderr));
+        assert!(
+            text(&output.stderr).contains("beginning at its start"),
+            "{}",
+            text(&output.stderr)
+        );
         assert_eq!(expect_exit(&server.client(&["import", path], b""), 0), "0 entries stored\n");
     }
     server.stop();

@@ -28,7 +28,10 @@ fn a_bad_line_is_named_and_those_before_it_are_stored() {
         (b"[]", "line 3: it is not an item"),
         (b"{\"key\":\"\",\"value\":\"\"}", "line 3: the key is empty"),
         (b"{\"key\":\"k\"}", "line 3: it is not an item: missing field `value`"),
-        (b"{\"key\":\"k\",\"value\":\"v\",\"ttl\":-1}", "line 3: ttl must be a whole number; got -1"),
+        (
+            b"{\"key\":\"k\",\"value\":\"v\",\"ttl\":-1}",
+            "line 3: ttl must be a whole number; got -1",
+        ),
         (b"{\"key\":\"k\",\"valeu\":\"v\"}", "valeu"),
         (b"{\"key\":\"k\",\"value\":\"\xff\"}", "line 3: it is not UTF-8 from byte 21 on"),
         (b"{\"key\":\"k\",\"value\":\"\\ud800\"}", "line 3: the value: "),
@@ -39,7 +42,11 @@ fn a_bad_line_is_named_and_those_before_it_are_stored() {
         let output = server.client(&["import", "-"], &lines);
         expect_exit(&output, 2);
         let said = text(&output.stderr);
-        assert!(said.contains(why) && said.contains("2 entries are stored"), "{} said {said}", text(line));
+        assert!(
+            said.contains(why) && said.contains("2 entries are stored"),
+            "{} said {said}",
+            text(line)
+        );
     }
     assert_eq!(keys(&server), "a\nb\n");
     // Where nothing was sent there is nothing to go on with.
@@ -62,7 +69,11 @@ fn bad_lines_can_be_passed_over() {
     let output = server.client(&["import", "--skip-invalid", "-"], lines.as_bytes());
     assert_eq!(expect_exit(&output, 0), "4 entries stored, 3 skipped\n");
     let said = text(&output.stderr);
-    for part in ["line 3: ", "line 4: the value has 11 bytes; the limit is 10", "line 6: the value has 22 bytes"] {
+    for part in [
+        "line 3: ",
+        "line 4: the value has 11 bytes; the limit is 10",
+        "line 6: the value has 22 bytes",
+    ] {
         assert!(said.contains(part), "{part:?} is missing in {said}");
     }
     assert_eq!(keys(&server), "a\nb\nc\nd\n");
@@ -76,7 +87,11 @@ fn a_value_over_the_servers_limit_is_refused_with_its_line() {
     let output = server.client(&["import", "-"], b"\n{\"key\":\"a\",\"value\":\"12345678901\"}\n");
     expect_exit(&output, 2);
     let said = text(&output.stderr);
-    assert!(said.contains("line 2: the value has 11 bytes; the limit is 10") && said.contains("0 entries are stored"), "{said}");
+    assert!(
+        said.contains("line 2: the value has 11 bytes; the limit is 10")
+            && said.contains("0 entries are stored"),
+        "{said}"
+    );
     server.stop();
 }
 
@@ -86,9 +101,18 @@ fn a_last_line_that_is_cut_off_is_said_so() {
     let output = server.client(&["import", "-"], format!("{GOOD}{{\"key\":\"c\",\"val").as_bytes());
     expect_exit(&output, 2);
     let said = text(&output.stderr);
-    assert!(said.contains("line 3: ") && said.contains("no line break: the input may be cut off"), "{said}");
+    assert!(
+        said.contains("line 3: ") && said.contains("no line break: the input may be cut off"),
+        "{said}"
+    );
     // One that is whole but for its line break is an item.
-    expect_exit(&server.client(&["import", "-"], format!("{GOOD}{{\"key\":\"c\",\"value\":\"3\"}}").as_bytes()), 0);
+    expect_exit(
+        &server.client(
+            &["import", "-"],
+            format!("{GOOD}{{\"key\":\"c\",\"value\":\"3\"}}").as_bytes(),
+        ),
+        0,
+    );
     assert_eq!(keys(&server), "a\nb\nc\n");
     server.stop();
 }
@@ -98,26 +122,37 @@ fn a_line_of_a_hundred_megabytes_is_refused_in_bounded_memory() {
     let (server, _dir) = server();
     for (arguments, code) in [(&["import", "-"][..], 2), (&["import", "-", "--skip-invalid"], 0)] {
         let mut command = kvstore(arguments);
-        command.env("KVSTORE_URL", &server.url).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .env("KVSTORE_URL", &server.url)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut child = command.spawn().expect("the import starts");
         let mut pipe = child.stdin.take().expect("a pipe");
         let status = format!("/proc/{}/status", child.id());
         let writer = std::thread::spawn(move || {
             let megabyte = vec![b'v'; 1_000_000];
-            let mut written = pipe.write_all(GOOD.as_bytes()).and_then(|()| pipe.write_all(b"{\"key\":\"long\",\"value\":\""));
+            let mut written = pipe
+                .write_all(GOOD.as_bytes())
+                .and_then(|()| pipe.write_all(b"{\"key\":\"long\",\"value\":\""));
             for _ in 0..100 {
                 written = written.and_then(|()| pipe.write_all(&megabyte));
             }
             // An import that stops at the line does not read to its end.
-            let _ = written.and_then(|()| pipe.write_all(b"\"}\n{\"key\":\"after\",\"value\":\"3\"}\n"));
+            let _ = written
+                .and_then(|()| pipe.write_all(b"\"}\n{\"key\":\"after\",\"value\":\"3\"}\n"));
         });
         let watcher = std::thread::spawn(move || {
             let mut peak_kib = 0;
-            let kib =
-                |text: &str, name| text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok());
+            let kib = |text: &str, name| {
+                text.lines().find_map(|line| {
+                    line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok()
+                })
+            };
             // Without the pages of the program's file, which depend on how it was compiled.
-            while let Some(own) =
-                std::fs::read_to_string(&status).ok().and_then(|text| kib(&text, "VmHWM:")?.checked_sub(kib(&text, "RssFile:")?))
+            while let Some(own) = std::fs::read_to_string(&status)
+                .ok()
+                .and_then(|text| kib(&text, "VmHWM:")?.checked_sub(kib(&text, "RssFile:")?))
             {
                 peak_kib = own.max(peak_kib);
                 std::thread::park_timeout(std::time::Duration::from_millis(1));
@@ -129,7 +164,11 @@ fn a_line_of_a_hundred_megabytes_is_refused_in_bounded_memory() {
         let peak_kib: u64 = watcher.join().expect("memory is watched");
         expect_exit(&output, code);
         let said = text(&output.stderr);
-        assert!(said.contains("line 3: it is longer than 67108864 bytes") && said.contains("--max-body-bytes allow it"), "{said}");
+        assert!(
+            said.contains("line 3: it is longer than 67108864 bytes")
+                && said.contains("--max-body-bytes allow it"),
+            "{said}"
+        );
         assert!((1..90 << 10).contains(&peak_kib), "{arguments:?} took {peak_kib} KiB");
     }
     assert_eq!(keys(&server), "a\nafter\nb\n");
@@ -143,15 +182,28 @@ fn advice_after_a_bad_line_leads_on() {
     let file = dir.path().join("my file.ndjson");
     let path = file.to_str().expect("UTF-8");
     std::fs::write(&file, format!("{GOOD}x\n{{\"key\":\"c\",\"value\":\"3\"}}\n")).expect("a file");
-    let import = |more: &[&str]| run(kvstore(&[&["import", path, "--url", &server.url], more].concat()), b"");
+    let import = |more: &[&str]| {
+        run(kvstore(&[&["import", path, "--url", &server.url], more].concat()), b"")
+    };
     for more in [&[][..], &["--resume"]] {
         let output = import(more);
         expect_exit(&output, 2);
         let said = text(&output.stderr);
-        assert!(said.contains("line 3: it is not an item") && said.contains("; mend it, or pass over what"), "{said}");
-        assert!(said.contains("--skip-invalid") && said.contains("go on with the same command with --resume"), "{said}");
+        assert!(
+            said.contains("line 3: it is not an item")
+                && said.contains("; mend it, or pass over what"),
+            "{said}"
+        );
+        assert!(
+            said.contains("--skip-invalid")
+                && said.contains("go on with the same command with --resume"),
+            "{said}"
+        );
     }
-    assert_eq!(expect_exit(&import(&["--resume", "--skip-invalid"]), 0), "3 entries stored, 1 skipped\n");
+    assert_eq!(
+        expect_exit(&import(&["--resume", "--skip-invalid"]), 0),
+        "3 entries stored, 1 skipped\n"
+    );
     server.stop();
 }
 
@@ -159,10 +211,18 @@ fn advice_after_a_bad_line_leads_on() {
 #[test]
 fn a_dry_run_says_which_value_a_server_may_refuse() {
     let line = format!("{{\"key\":\"large\",\"value\":\"{}\"}}\n", "v".repeat(17_000_000));
-    let output = run(kvstore(&["import", "--dry-run", "-"]), format!("{GOOD}{line}{GOOD}").as_bytes());
-    assert_eq!(expect_exit(&output, 0), "5 read: 5 would be stored, 0 had expired, 0 can't be stored\n");
+    let output =
+        run(kvstore(&["import", "--dry-run", "-"]), format!("{GOOD}{line}{GOOD}").as_bytes());
+    assert_eq!(
+        expect_exit(&output, 0),
+        "5 read: 5 would be stored, 0 had expired, 0 can't be stored\n"
+    );
     let said = text(&output.stderr);
-    assert!(said.starts_with("line 3: it has 17000026 bytes") && said.contains("16777216 unless its --max-value-bytes"), "{said}");
+    assert!(
+        said.starts_with("line 3: it has 17000026 bytes")
+            && said.contains("16777216 unless its --max-value-bytes"),
+        "{said}"
+    );
     assert_eq!(said.lines().count(), 1, "{said}");
 }
 
@@ -176,7 +236,13 @@ fn a_mark_before_the_first_line_and_a_name_that_hides_the_compression_are_no_fau
     expect_exit(&server.client(&["export", exported.to_str().expect("UTF-8")], b""), 0);
     let zstd = std::fs::read(&exported).expect("the export");
     assert!(zstd.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]), "it is not compressed");
-    for (name, bytes) in [("marked", marked.as_bytes()), ("a.GZ", &gzip), ("b.ndjson", &gzip), ("c.zstd", &zstd), ("d", &zstd)] {
+    for (name, bytes) in [
+        ("marked", marked.as_bytes()),
+        ("a.GZ", &gzip),
+        ("b.ndjson", &gzip),
+        ("c.zstd", &zstd),
+        ("d", &zstd),
+    ] {
         let file = dir.path().join(name);
         std::fs::write(&file, bytes).expect("a file");
         let output = server.client(&["import", file.to_str().expect("UTF-8")], b"");
@@ -199,8 +265,14 @@ fn packed(program: &str, bytes: &[u8]) -> Vec<u8> {
 #[test]
 fn compressed_input_that_ends_early_or_is_damaged_is_said_so() {
     let (server, dir) = server();
-    let lines: String =
-        (0..20_000_u64).map(|n| format!("{{\"key\":\"k{n:05}\",\"value\":\"{:x}\"}}\n", n.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
+    let lines: String = (0..20_000_u64)
+        .map(|n| {
+            format!(
+                "{{\"key\":\"k{n:05}\",\"value\":\"{:x}\"}}\n",
+                n.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            )
+        })
+        .collect();
     let (gzip, plain) = (packed("gzip", lines.as_bytes()), dir.path().join("plain"));
     std::fs::write(&plain, &lines).expect("a file");
     expect_exit(&server.client(&["import", plain.to_str().expect("UTF-8")], b""), 0);
@@ -244,11 +316,20 @@ fn a_server_that_cannot_be_used_is_said_before_anything_is_read_or_made() {
     ];
     for ([url, token], exit, advice) in cases {
         for verb in [["import", input], ["export", output]] {
-            let answer = run(kvstore(&[&verb[..], &["--url", url, "--token", token]].concat()), b"");
+            let answer =
+                run(kvstore(&[&verb[..], &["--url", url, "--token", token]].concat()), b"");
             expect_exit(&answer, exit);
-            assert!(text(&answer.stderr).contains(advice), "{verb:?} at {url} said {}", text(&answer.stderr));
+            assert!(
+                text(&answer.stderr).contains(advice),
+                "{verb:?} at {url} said {}",
+                text(&answer.stderr)
+            );
         }
-        assert_eq!(std::fs::read_dir(dir.path()).expect("the folder").count(), 2, "a file was made beside the data and the input");
+        assert_eq!(
+            std::fs::read_dir(dir.path()).expect("the folder").count(),
+            2,
+            "a file was made beside the data and the input"
+        );
     }
     server.stop();
 }

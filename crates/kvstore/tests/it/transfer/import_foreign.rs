@@ -16,7 +16,10 @@ fn server() -> (Server, TempDir) {
 }
 
 fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port").port()
+    TcpListener::bind("127.0.0.1:0")
+        .and_then(|listener| listener.local_addr())
+        .expect("a free port")
+        .port()
 }
 
 /// Another store's process, ended with the test.
@@ -41,7 +44,10 @@ impl Drop for Other {
 pub(crate) fn redis(dir: &Path) -> (Other, u16) {
     let port = free_port();
     let dir = dir.to_str().expect("UTF-8");
-    let other = Other::start("redis-server", &["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir", dir]);
+    let other = Other::start(
+        "redis-server",
+        &["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir", dir],
+    );
     eventually("the Redis answers", || text(&redis_cli(port, &["PING"], b"")) == "PONG\n");
     (other, port)
 }
@@ -68,7 +74,11 @@ fn strings_of_a_redis_come_with_their_times_to_live() {
 
     let url = format!("redis://127.0.0.1:{port}/0");
     let dry = server.client(&["import", "--from-redis", &url, "--dry-run"], b"");
-    assert!(expect_exit(&dry, 2).contains("3503 would be stored, 0 had expired, 3 can't be stored"), "{}", text(&dry.stdout));
+    assert!(
+        expect_exit(&dry, 2).contains("3503 would be stored, 0 had expired, 3 can't be stored"),
+        "{}",
+        text(&dry.stdout)
+    );
     let output = server.client(&["import", "--from-redis", &url, "--progress", "json"], b"");
     assert_eq!(expect_exit(&output, 2), "3503 entries stored, 3 skipped\n");
     let said = text(&output.stderr);
@@ -77,7 +87,10 @@ fn strings_of_a_redis_come_with_their_times_to_live() {
     let output = server.client(&["import", "--from-redis", &url], b"");
     assert_eq!(expect_exit(&output, 2), "3503 entries stored, 3 skipped\n");
     let said = text(&output.stderr);
-    assert!(said.contains("2 keys of type hash not imported") && said.contains("1 key of type list"), "{said}");
+    assert!(
+        said.contains("2 keys of type hash not imported") && said.contains("1 key of type list"),
+        "{said}"
+    );
 
     let keys = expect_exit(&server.client(&["list", "--keys-only"], b""), 0);
     assert_eq!(keys.lines().count(), 3_503, "keys");
@@ -85,14 +98,20 @@ fn strings_of_a_redis_come_with_their_times_to_live() {
     // redis-cli takes what it reads as it is.
     assert_eq!(server.client(&["get", "bytes"], b"").stdout, b"\xff\x00\x01");
     assert_eq!(server.client(&["get", "large"], b"").stdout.len(), 6 << 20);
-    let soon: serde_json::Value = serde_json::from_str(&expect_exit(&server.client(&["get", "soon", "-o", "json"], b""), 0)).expect("JSON");
+    let soon: serde_json::Value =
+        serde_json::from_str(&expect_exit(&server.client(&["get", "soon", "-o", "json"], b""), 0))
+            .expect("JSON");
     assert!(soon["expires_at"].is_string(), "{soon}");
 
     // A key that is none here stops the import, or is passed over and told.
     redis_cli(port, &["SET", &"x".repeat(256), "v"], b"");
     let output = server.client(&["import", "--from-redis", &url], b"");
     expect_exit(&output, 2);
-    assert!(text(&output.stderr).contains("the key has 256 characters"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("the key has 256 characters"),
+        "{}",
+        text(&output.stderr)
+    );
     let output = server.client(&["import", "--from-redis", &url, "--skip-invalid"], b"");
     assert_eq!(expect_exit(&output, 0), "3503 entries stored, 4 skipped\n");
     drop(other);
@@ -104,7 +123,11 @@ fn strings_of_a_redis_come_with_their_times_to_live() {
     assert!(text(&output.stderr).contains("redis://host:6379/0"), "{}", text(&output.stderr));
     let output = server.client(&["import", "--from-redis", "redis://:a#b/c@127.0.0.1:1"], b"");
     expect_exit(&output, 2);
-    assert!(text(&output.stderr).contains("write signs in the password as %23 (#)"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("write signs in the password as %23 (#)"),
+        "{}",
+        text(&output.stderr)
+    );
     server.stop();
 }
 
@@ -114,11 +137,18 @@ fn a_redis_without_strings_is_imported() {
     let (server, dir) = server();
     let (_redis, port) = redis(dir.path());
     let url = format!("redis://127.0.0.1:{port}/0");
-    assert_eq!(expect_exit(&server.client(&["import", "--from-redis", &url], b""), 0), "0 entries stored\n");
+    assert_eq!(
+        expect_exit(&server.client(&["import", "--from-redis", &url], b""), 0),
+        "0 entries stored\n"
+    );
     redis_cli(port, &["HSET", "hash", "f", "v"], b"");
     let output = server.client(&["import", "--from-redis", &url], b"");
     assert_eq!(expect_exit(&output, 2), "0 entries stored, 1 skipped\n");
-    assert!(text(&output.stderr).contains("1 key of type hash not imported"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("1 key of type hash not imported"),
+        "{}",
+        text(&output.stderr)
+    );
     server.stop();
 }
 
@@ -128,14 +158,29 @@ fn one_node_of_a_cluster_is_said_to_be_a_part() {
     let (server, dir) = server();
     let (port, bus) = (free_port(), free_port().to_string());
     let folder = dir.path().to_str().expect("UTF-8");
-    let arguments =
-        ["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir", folder, "--cluster-enabled", "yes", "--cluster-port", &bus];
+    let arguments = [
+        "--port",
+        &port.to_string(),
+        "--bind",
+        "127.0.0.1",
+        "--dir",
+        folder,
+        "--cluster-enabled",
+        "yes",
+        "--cluster-port",
+        &bus,
+    ];
     let _node = Other::start("redis-server", &arguments);
     eventually("the Redis answers", || text(&redis_cli(port, &["PING"], b"")) == "PONG\n");
-    let import = || server.client(&["import", "--from-redis", &format!("redis://127.0.0.1:{port}")], b"");
+    let import =
+        || server.client(&["import", "--from-redis", &format!("redis://127.0.0.1:{port}")], b"");
     let output = import();
     expect_exit(&output, 2);
-    assert!(text(&output.stderr).contains("import from each of the masters"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("import from each of the masters"),
+        "{}",
+        text(&output.stderr)
+    );
     // The only master has all keys.
     redis_cli(port, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"], b"");
     eventually("the node is the whole cluster", || import().status.success());
@@ -151,7 +196,8 @@ fn etcdctl(endpoint: &str, arguments: &[&str], stdin: &[u8]) -> Vec<u8> {
 #[test]
 fn what_etcdctl_prints_is_imported() {
     let (server, dir) = server();
-    let (clients, peers) = (format!("http://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
+    let (clients, peers) =
+        (format!("http://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
     let data = dir.path().join("etcd");
     let arguments = [
         ["--data-dir", data.to_str().expect("UTF-8")],
@@ -162,7 +208,9 @@ fn what_etcdctl_prints_is_imported() {
         ["--initial-cluster", &format!("default={peers}")],
     ];
     let _other = Other::start("etcd", &arguments.concat());
-    eventually("the etcd answers", || text(&etcdctl(&clients, &["put", "fruit/apple", "red"], b"")) == "OK\n");
+    eventually("the etcd answers", || {
+        text(&etcdctl(&clients, &["put", "fruit/apple", "red"], b"")) == "OK\n"
+    });
     etcdctl(&clients, &["put", "bytes"], b"\xff\x01");
     etcdctl(&clients, &["put", "empty", ""], b"");
     let lease = text(&etcdctl(&clients, &["lease", "grant", "1000"], b""));
@@ -173,14 +221,22 @@ fn what_etcdctl_prints_is_imported() {
     let output = server.client(&["import", "--format", "etcd", "-"], &exported);
     assert_eq!(expect_exit(&output, 0), "4 entries stored\n");
     assert!(text(&output.stderr).contains("1 entry had a lease"), "{}", text(&output.stderr));
-    assert_eq!(expect_exit(&server.client(&["list", "--keys-only"], b""), 0), "bytes\nempty\nfruit/apple\nleased\n");
+    assert_eq!(
+        expect_exit(&server.client(&["list", "--keys-only"], b""), 0),
+        "bytes\nempty\nfruit/apple\nleased\n"
+    );
     assert_eq!(server.client(&["get", "bytes"], b"").stdout, b"\xff\x01");
     assert_eq!(expect_exit(&server.client(&["get", "fruit/apple"], b""), 0), "red");
 
     // One that is cut off is said so, and what came before is stored.
-    let output = server.client(&["import", "--format", "etcd", "-"], &exported[..exported.len() / 2]);
+    let output =
+        server.client(&["import", "--format", "etcd", "-"], &exported[..exported.len() / 2]);
     expect_exit(&output, 2);
-    assert!(text(&output.stderr).contains("EOF") && text(&output.stderr).contains("1 entry is stored"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("EOF") && text(&output.stderr).contains("1 entry is stored"),
+        "{}",
+        text(&output.stderr)
+    );
     server.stop();
 }
 
@@ -217,15 +273,28 @@ fn what_consul_exports_is_imported() {
     assert_eq!(expect_exit(&server.client(&["get", "redis/config/minconns"], b""), 0), "1");
     assert_eq!(expect_exit(&server.client(&["get", "redis/config/folder/"], b""), 0), "");
     assert_eq!(server.client(&["get", "redis/config/users/admin"], b"").stdout, b"\xff\x00");
-    assert_eq!(std::fs::read_dir(dir.path()).expect("the folder").count(), 2, "a state was left that nobody can use");
+    assert_eq!(
+        std::fs::read_dir(dir.path()).expect("the folder").count(),
+        2,
+        "a state was left that nobody can use"
+    );
 
-    std::fs::write(&file, CONSUL.replace("redis/config/folder/", "").replace("MQ==", "M")).expect("a file");
+    std::fs::write(&file, CONSUL.replace("redis/config/folder/", "").replace("MQ==", "M"))
+        .expect("a file");
     let output = server.client(&["import", "--format", "consul", path], b"");
     expect_exit(&output, 2);
-    assert!(text(&output.stderr).contains("item 1: the value is not base64"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("item 1: the value is not base64"),
+        "{}",
+        text(&output.stderr)
+    );
     let output = server.client(&["import", "--format", "consul", "--skip-invalid", path], b"");
     assert_eq!(expect_exit(&output, 0), "1 entry stored, 2 skipped\n");
-    assert!(text(&output.stderr).contains("item 2: the key \"\": the key is empty"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("item 2: the key \"\": the key is empty"),
+        "{}",
+        text(&output.stderr)
+    );
     for option in ["--resume", "--with-metadata"] {
         expect_exit(&server.client(&["import", "--format", "consul", path, option], b""), 2);
     }

@@ -16,8 +16,12 @@ fn stored(server: &Server) -> String {
 
 #[test]
 fn files_of_other_programs_are_recognised() {
-    let heroes = "{\"key\":\"hero\",\"value\":\"batman\"}\n{\"key\":\"villain\",\"value\":\"joker\"}\n";
-    let in_utf_16: Vec<u8> = "\u{feff}key;value\r\nhero;batman\r\nvillain;joker\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let heroes =
+        "{\"key\":\"hero\",\"value\":\"batman\"}\n{\"key\":\"villain\",\"value\":\"joker\"}\n";
+    let in_utf_16: Vec<u8> = "\u{feff}key;value\r\nhero;batman\r\nvillain;joker\r\n"
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
     for input in [
         br#"[{"key": "hero", "value": "batman"}, {"key": "villain", "value": "joker"}]"#.as_slice(),
         b"\xef\xbb\xbf{\n  \"hero\": \"batman\",\n  \"villain\": \"joker\"\n}\n",
@@ -43,7 +47,10 @@ fn a_file_that_is_half_one_format_and_half_another_is_stored_as_far_as_it_is_und
     let output = server.client(&["import", "-"], half);
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("line 3"), "{}", text(&output.stderr));
-    assert_eq!(stored(&server), "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"2\"}\n");
+    assert_eq!(
+        stored(&server),
+        "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"2\"}\n"
+    );
 }
 
 #[test]
@@ -51,7 +58,11 @@ fn rows_that_do_not_fit_their_header_are_refused_and_told() {
     for (table, said, entries) in [
         ("key,value\na,1\nb,\"2\nc,3\nd,4\n", "a quote is not closed", 1),
         ("key,value\na,1\nb,1,20\n", "3 cells under 2 columns", 1),
-        ("key,value,tll\na,1,60\nb,2,\n", "1 entry had cells in other columns, which are not kept: \"a\"", 2),
+        (
+            "key,value,tll\na,1,60\nb,2,\n",
+            "1 entry had cells in other columns, which are not kept: \"a\"",
+            2,
+        ),
         ("key,value,,\na,1,,\nb,\"2\n\",,", "", 2),
     ] {
         let (server, _dir) = server();
@@ -87,7 +98,10 @@ fn a_table_for_spreadsheets_comes_back_byte_for_byte() {
 #[test]
 fn text_that_is_json_can_become_json() {
     let (server, _dir) = server();
-    expect_exit(&server.client(&["import", "--json", "-"], b"key,value\na,\"{\"\"b\"\":1.10}\"\nc,Ada\n"), 0);
+    expect_exit(
+        &server.client(&["import", "--json", "-"], b"key,value\na,\"{\"\"b\"\":1.10}\"\nc,Ada\n"),
+        0,
+    );
     assert_eq!(
         stored(&server),
         "{\"key\":\"a\",\"value\":{\"b\":1.10},\"content_type\":\"application/json\"}\n{\"key\":\"c\",\"value\":\"Ada\"}\n"

@@ -18,8 +18,13 @@ fn server() -> (Server, TempDir) {
 /// The keys and values, each as `key=value`.
 fn take_pairs(server: &Server) -> Vec<String> {
     let entries = take_entries(server);
-    let pair =
-        |entry: &serde_json::Value| Some(format!("{}={}", entry["key"].as_str()?, entry["text"].as_str().or(entry["json"].as_str())?));
+    let pair = |entry: &serde_json::Value| {
+        Some(format!(
+            "{}={}",
+            entry["key"].as_str()?,
+            entry["text"].as_str().or(entry["json"].as_str())?
+        ))
+    };
     entries.iter().map(|entry| pair(entry).expect("text")).collect()
 }
 
@@ -27,30 +32,53 @@ fn take_pairs(server: &Server) -> Vec<String> {
 #[test]
 fn nothing_is_stored_of_an_input_whose_form_is_not_clear() {
     let (server, dir) = server();
-    let members: String = (0..5_000).map(|n| format!("\"k{n}\": \"{}\",", "v".repeat(1_000))).collect();
+    let members: String =
+        (0..5_000).map(|n| format!("\"k{n}\": \"{}\",", "v".repeat(1_000))).collect();
     let (cut, followed) = (format!("{{{members}\"z\": 1"), format!("{{{members}\"z\": 1}} x"));
     for (name, input, options, parts) in [
         ("rows.json", ROWS.as_bytes(), &[][..], &["--key id", "--format ndjson"][..]),
         ("rows.json", ROWS.as_bytes(), &["--format", "map"], &["line 2: more follows"]),
-        ("page.json", PAGE.as_bytes(), &[], &["a page with rows in \"items\"", "--format map", "--key id"]),
+        (
+            "page.json",
+            PAGE.as_bytes(),
+            &[],
+            &["a page with rows in \"items\"", "--format map", "--key id"],
+        ),
         ("row.json", br#"{"key":"u1","name":"Ann","age":3}"#, &[], &["--format map", "--key id"]),
         ("typo.json", br#"{"valeu":"v","key":"k"}"#, &[], &["lacks its", "--format map"]),
-        ("one.ndjson", br#"{"id":"1","name":"Ann"}"#, &[], &["a single row", "--format map", "--key id"]),
+        (
+            "one.ndjson",
+            br#"{"id":"1","name":"Ann"}"#,
+            &[],
+            &["a single row", "--format map", "--key id"],
+        ),
         ("array.json", br#"[{"id":"1","name":"Ann"}]"#, &[], &["item 1", "--key id"]),
         ("cut.json", cut.as_bytes(), &[], &["may be cut off"]),
         ("followed.json", followed.as_bytes(), &["--skip-invalid"], &["several objects"]),
         ("bad.json", b"{\"a\": 1,\n \"b\": [1,\n x]}", &[], &["line 3: expected value"]),
         ("table.csv", b"key,name,age\nuser:1,Ann,31\n", &[], &["no column `value`", "--key"]),
         ("dump.rdb", b"REDIS0011\xfa\x09redis-ver", &[], &["--from-redis"]),
-        ("items.json", b"{\"key\":\"a\",\"value\":1}\n", &["--prefix", "p:"], &["--prefix is for tables"]),
+        (
+            "items.json",
+            b"{\"key\":\"a\",\"value\":1}\n",
+            &["--prefix", "p:"],
+            &["--prefix is for tables"],
+        ),
     ] {
         let file = dir.path().join(name);
         std::fs::write(&file, input).expect("a file");
         // A pipe has no name.
-        for source in [file.to_str().expect("UTF-8"), "-"].into_iter().take(if name == "one.ndjson" { 1 } else { 2 }) {
+        for source in [file.to_str().expect("UTF-8"), "-"]
+            .into_iter()
+            .take(if name == "one.ndjson" { 1 } else { 2 })
+        {
             let output = server.client(&[&["import", source], options].concat(), input);
             expect_exit(&output, 2);
-            assert!(parts.iter().all(|part| text(&output.stderr).contains(part)), "{name} from {source}: {}", text(&output.stderr));
+            assert!(
+                parts.iter().all(|part| text(&output.stderr).contains(part)),
+                "{name} from {source}: {}",
+                text(&output.stderr)
+            );
         }
         assert_eq!(take_pairs(&server), [""; 0], "{name}");
     }
@@ -67,12 +95,28 @@ fn an_object_is_judged_by_all_its_members() {
         (r#"{"header":{"title":"t"}}"#, &[], &[r#"header={"title":"t"}"#]),
         (r#"{"version":"1.0","name":"x"}"#, &[], &["name=x", "version=1.0"]),
         (r#"{"items":[1],"name":"x"}"#, &[], &["items=[1]", "name=x"]),
-        (r#"{"kvs":[{"key":"YQ==","value":"MQ=="}],"header":{"revision":2},"count":1}"#, &[], &["a=1"]),
+        (
+            r#"{"kvs":[{"key":"YQ==","value":"MQ=="}],"header":{"revision":2},"count":1}"#,
+            &[],
+            &["a=1"],
+        ),
         (r#"{"expires_at":null,"value":"1","key":"a"}"#, &[], &["a=1"]),
         (r#"{"key":"k","value":"v"}"#, &["--format", "map"], &["key=k", "value=v"]),
-        ("{\n \"key\": \"a\",\n \"value\": {\n  \"b\": 1\n }\n}\n{\n \"key\": \"c\",\n \"value\": 2\n}\n", &[], &[r#"a={"b": 1}"#, "c=2"]),
-        (r#"[{"key":"a","flags":0,"value":"MQ==","namespace":"default","partition":"default"}]"#, &[], &["a=1"]),
-        (r#"{"Item":{"pk":{"S":"u#1"}}}"#, &["--key", "/Item/pk/S"], &[r#"u#1={"Item":{"pk":{"S":"u#1"}}}"#]),
+        (
+            "{\n \"key\": \"a\",\n \"value\": {\n  \"b\": 1\n }\n}\n{\n \"key\": \"c\",\n \"value\": 2\n}\n",
+            &[],
+            &[r#"a={"b": 1}"#, "c=2"],
+        ),
+        (
+            r#"[{"key":"a","flags":0,"value":"MQ==","namespace":"default","partition":"default"}]"#,
+            &[],
+            &["a=1"],
+        ),
+        (
+            r#"{"Item":{"pk":{"S":"u#1"}}}"#,
+            &["--key", "/Item/pk/S"],
+            &[r#"u#1={"Item":{"pk":{"S":"u#1"}}}"#],
+        ),
     ] {
         expect_exit(&server.client(&[&["import", "-"], options].concat(), input.as_bytes()), 0);
         assert_eq!(take_pairs(&server), pairs, "{input}");
@@ -84,11 +128,22 @@ fn an_object_is_judged_by_all_its_members() {
 fn rows_of_another_database_become_documents() {
     let (server, _dir) = server();
     for input in [ROWS, PAGE, &format!("[{}]", ROWS.trim().replace('\n', ","))] {
-        expect_exit(&server.client(&["import", "-", "--key", "id", "--prefix", "u:"], input.as_bytes()), 0);
-        assert_eq!(take_pairs(&server), [r#"u:1={"id":"1","name":"Ann","total":1.10}"#, r#"u:2={"id":2,"name":"Bob"}"#], "{input}");
+        expect_exit(
+            &server.client(&["import", "-", "--key", "id", "--prefix", "u:"], input.as_bytes()),
+            0,
+        );
+        assert_eq!(
+            take_pairs(&server),
+            [r#"u:1={"id":"1","name":"Ann","total":1.10}"#, r#"u:2={"id":2,"name":"Bob"}"#],
+            "{input}"
+        );
     }
     let output = server.client(&["import", "-", "--key", "total"], ROWS.as_bytes());
     expect_exit(&output, 2);
-    assert!(text(&output.stderr).contains("item 2: the row has no member \"total\""), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("item 2: the row has no member \"total\""),
+        "{}",
+        text(&output.stderr)
+    );
     server.stop();
 }

@@ -24,7 +24,8 @@ fn keys_of_a_redis_that_are_no_strings_are_skipped_and_named() {
     redis_cli(port, &["HSET", "user:1", "name", "Ann"], b"");
     redis_cli(port, &["-n", "3", "SET", "elsewhere", "1"], b"");
     for (more, code) in [(&[][..], 2), (&["--skip-invalid"], 0)] {
-        let output = server.client(&[&["import", "-o", "json", "--from-redis", &url], more].concat(), b"");
+        let output =
+            server.client(&[&["import", "-o", "json", "--from-redis", &url], more].concat(), b"");
         let counts: Value = serde_json::from_str(&expect_exit(&output, code)).expect("JSON");
         assert_eq!(counts, json!({"lines": 2, "entries": 1, "skipped": 1, "expired": 0}));
         let said = text(&output.stderr);
@@ -44,14 +45,24 @@ fn a_time_to_live_beyond_the_longest_is_the_longest_and_said_so() {
     redis_cli(port, &["SETEX", "remember:1", "999999999", "token"], b"");
     let lines = b"{\"key\":\"remember:2\",\"value\":\"v\",\"ttl\":999999999}\n{\"key\":\"remember:3\",\"value\":\"v\",\"expires_at\":\"2199-01-01T00:00:00Z\"}\n";
     for (source, stdin, key, named) in [
-        (["--from-redis", &format!("redis://127.0.0.1:{port}")], &b""[..], "remember:1", "\"remember:1\""),
+        (
+            ["--from-redis", &format!("redis://127.0.0.1:{port}")],
+            &b""[..],
+            "remember:1",
+            "\"remember:1\"",
+        ),
         (["--format=ndjson", "-"], &lines[..], "remember:3", "\"remember:2\", \"remember:3\""),
     ] {
         let output = server.client(&[&["import"], &source[..]].concat(), stdin);
         expect_exit(&output, 0);
         let said = text(&output.stderr);
-        assert!(said.contains(named) && said.contains("and got ten years, the longest: "), "{said}");
-        let entry: Value = serde_json::from_str(&expect_exit(&server.client(&["get", key, "--json"], b""), 0)).expect("JSON");
+        assert!(
+            said.contains(named) && said.contains("and got ten years, the longest: "),
+            "{said}"
+        );
+        let entry: Value =
+            serde_json::from_str(&expect_exit(&server.client(&["get", key, "--json"], b""), 0))
+                .expect("JSON");
         assert!(entry["expires_at"].is_string(), "{entry}");
     }
     server.stop();
@@ -63,30 +74,52 @@ fn an_etcd_export_that_is_not_whole_is_told() {
     let (server, _dir) = server();
     expect_exit(&server.client(&["put", "a", "kept"], b""), 0);
     let import = |export: &Value, more: &[&str]| {
-        let output = server.client(&[&["import", "--format", "etcd", "-"], more].concat(), export.to_string().as_bytes());
+        let output = server.client(
+            &[&["import", "--format", "etcd", "-"], more].concat(),
+            export.to_string().as_bytes(),
+        );
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     };
-    let key = |name: &str| json!({"key": name, "create_revision": 2, "mod_revision": 2, "version": 1});
-    let keys_only = json!({"header": {"revision": 3}, "kvs": [key("YQ=="), key("Yg==")], "count": 2});
+    let key =
+        |name: &str| json!({"key": name, "create_revision": 2, "mod_revision": 2, "version": 1});
+    let keys_only =
+        json!({"header": {"revision": 3}, "kvs": [key("YQ=="), key("Yg==")], "count": 2});
     let many: Vec<_> = (0..2_500).map(|n| key(&STANDARD.encode(format!("k{n}")))).collect();
     for export in [&keys_only, &json!({"header": {}, "kvs": many, "count": 2_500})] {
         let (code, _, said) = import(export, &[]);
         assert!(
-            code == Some(2) && said.contains("no value: export without --keys-only") && said.contains("0 entries are stored"),
+            code == Some(2)
+                && said.contains("no value: export without --keys-only")
+                && said.contains("0 entries are stored"),
             "{said}"
         );
     }
     assert_eq!(expect_exit(&server.client(&["get", "a"], b""), 0), "kept");
     let (code, done, said) = import(&keys_only, &["--skip-invalid"]);
-    assert!(code == Some(0) && done == "2 entries stored\n" && said.contains("stores them as empty values"), "{done}{said}");
+    assert!(
+        code == Some(0)
+            && done == "2 entries stored\n"
+            && said.contains("stores them as empty values"),
+        "{done}{said}"
+    );
 
-    let limited = json!({"header": {}, "kvs": [{"key": "YQ==", "value": "MQ=="}], "more": true, "count": 7});
+    let limited =
+        json!({"header": {}, "kvs": [{"key": "YQ==", "value": "MQ=="}], "more": true, "count": 7});
     let (code, done, said) = import(&limited, &[]);
-    assert!(code == Some(2) && done == "1 entry stored, 6 skipped\n" && said.contains("export without --limit"), "{done}{said}");
+    assert!(
+        code == Some(2)
+            && done == "1 entry stored, 6 skipped\n"
+            && said.contains("export without --limit"),
+        "{done}{said}"
+    );
     assert_eq!(import(&limited, &["--skip-invalid"]).0, Some(0));
     let (code, _, said) = import(&json!({"a": 1}), &[]);
     assert!(code == Some(2) && said.contains("neither \"header\" nor \"kvs\""), "{said}");
-    assert_eq!(import(&json!({"header": {"revision": 1}}), &[]).1, "0 entries stored\n", "an etcd without keys");
+    assert_eq!(
+        import(&json!({"header": {"revision": 1}}), &[]).1,
+        "0 entries stored\n",
+        "an etcd without keys"
+    );
     server.stop();
 }
 
@@ -94,15 +127,21 @@ fn an_etcd_export_that_is_not_whole_is_told() {
 #[test]
 fn an_array_is_imported_whole_and_goes_on_where_it_broke_off() {
     let (server, dir) = server();
-    let items: Vec<_> = (0..10_001).map(|n| json!({"key": format!("k{n:05}"), "value": format!("]}},\"\\{n}")})).collect();
+    let items: Vec<_> = (0..10_001)
+        .map(|n| json!({"key": format!("k{n:05}"), "value": format!("]}},\"\\{n}")}))
+        .collect();
     let array = json!(items);
     let pretty = serde_json::to_string_pretty(&array).expect("JSON");
     let file = dir.path().join("a.json");
     let path = file.to_str().expect("UTF-8");
-    let texts = [array.to_string(), pretty.clone(), format!("\u{feff}{}\n", json!({"items": items}))];
+    let texts =
+        [array.to_string(), pretty.clone(), format!("\u{feff}{}\n", json!({"items": items}))];
     for text in texts {
         std::fs::write(&file, &text).expect("a file");
-        assert_eq!(expect_exit(&server.client(&["import", path], b""), 0), "10001 entries stored\n");
+        assert_eq!(
+            expect_exit(&server.client(&["import", path], b""), 0),
+            "10001 entries stored\n"
+        );
         expect_exit(&server.client(&["delete", "--prefix", "k", "--yes"], b""), 0);
     }
     // One that is wrong in the middle is named, and mended.
@@ -110,16 +149,30 @@ fn an_array_is_imported_whole_and_goes_on_where_it_broke_off() {
     let output = server.client(&["import", path], b"");
     expect_exit(&output, 2);
     let said = text(&output.stderr);
-    assert!(said.contains("item 5001: the key: it must be a string") && said.contains("5000 entries are stored"), "{said}");
+    assert!(
+        said.contains("item 5001: the key: it must be a string")
+            && said.contains("5000 entries are stored"),
+        "{said}"
+    );
     std::fs::write(&file, &pretty).expect("a file");
-    assert_eq!(expect_exit(&server.client(&["import", "--resume", path], b""), 0), "10001 entries stored\n");
+    assert_eq!(
+        expect_exit(&server.client(&["import", "--resume", path], b""), 0),
+        "10001 entries stored\n"
+    );
     assert_eq!(expect_exit(&server.client(&["get", "k10000"], b""), 0), "]},\"\\10000");
     // One that is cut off is told, and so is what is no item. What follows an array is an input of its own.
     let output = server.client(&["import", "-"], pretty.trim_end_matches(']').as_bytes());
     expect_exit(&output, 2);
-    assert!(text(&output.stderr).contains("the input ends within the array"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("the input ends within the array"),
+        "{}",
+        text(&output.stderr)
+    );
     let mixed = b"[1, {\"key\": \"x\", \"value\": \"1\"}]\n[{\"key\": \"z\", \"value\": \"3\"}] {\"key\": \"y\", \"value\": \"2\"}\n";
-    assert_eq!(expect_exit(&server.client(&["import", "-", "--skip-invalid"], mixed), 0), "3 entries stored, 1 skipped\n");
+    assert_eq!(
+        expect_exit(&server.client(&["import", "-", "--skip-invalid"], mixed), 0),
+        "3 entries stored, 1 skipped\n"
+    );
     assert_eq!(expect_exit(&server.client(&["import", "-"], b" [ ] "), 0), "0 entries stored\n");
     server.stop();
 }
@@ -127,17 +180,29 @@ fn an_array_is_imported_whole_and_goes_on_where_it_broke_off() {
 #[test]
 fn exports_of_windows_are_read_in_their_encodings() {
     let (server, dir) = server();
-    let (lines, consul) = ("{\"key\":\"é\",\"value\":\"1\"}\r\n", "[{\"key\":\"c\",\"flags\":0,\"value\":\"MQ==\"}]");
+    let (lines, consul) =
+        ("{\"key\":\"é\",\"value\":\"1\"}\r\n", "[{\"key\":\"c\",\"flags\":0,\"value\":\"MQ==\"}]");
     let etcd = "{\"header\":{},\"kvs\":[{\"key\":\"ZQ==\",\"value\":\"MQ==\"}],\"count\":1}";
     let file = dir.path().join("file");
-    for (format, plain) in [("ndjson", lines), ("ndjson", "[{\"key\":\"é\",\"value\":\"1\"}]"), ("consul", consul), ("etcd", etcd)] {
+    for (format, plain) in [
+        ("ndjson", lines),
+        ("ndjson", "[{\"key\":\"é\",\"value\":\"1\"}]"),
+        ("consul", consul),
+        ("etcd", etcd),
+    ] {
         let marked = format!("\u{feff}{plain}");
-        let utf_16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+        let utf_16 =
+            |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
         for bytes in [marked.clone().into_bytes(), utf_16(&marked), utf_16(plain)] {
             std::fs::write(&file, &bytes).expect("a file");
             for (input, stdin) in [(file.to_str().expect("UTF-8"), &b""[..]), ("-", &bytes[..])] {
                 let output = server.client(&["import", "--format", format, input], stdin);
-                assert_eq!(expect_exit(&output, 0), "1 entry stored\n", "{format}, {:?}", &bytes[..4]);
+                assert_eq!(
+                    expect_exit(&output, 0),
+                    "1 entry stored\n",
+                    "{format}, {:?}",
+                    &bytes[..4]
+                );
             }
         }
     }

@@ -19,7 +19,11 @@ fn lines(range: std::ops::Range<usize>) -> String {
 /// An import from a pipe that the test fills.
 pub(crate) fn start(server: &Server, arguments: &[&str]) -> (Child, ChildStdin) {
     let mut command = kvstore(&[&["import", "-"], arguments].concat());
-    command.env("KVSTORE_URL", &server.url).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .env("KVSTORE_URL", &server.url)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let mut child = command.spawn().expect("the import starts");
     let pipe = child.stdin.take().expect("a pipe");
     (child, pipe)
@@ -83,7 +87,10 @@ fn an_import_goes_on_when_the_server_restarts_in_its_middle() {
 fn a_server_that_stays_away_ends_the_import_with_what_to_do() {
     let dir = TempDir::new().expect("a directory");
     let mut server = Server::start(&dir.path().join("data"), &[]);
-    let (child, mut pipe) = start(&server, &["--retry-for", "1", "--state", dir.path().join("state").to_str().expect("UTF-8")]);
+    let (child, mut pipe) = start(
+        &server,
+        &["--retry-for", "1", "--state", dir.path().join("state").to_str().expect("UTF-8")],
+    );
     pipe.write_all(lines(0..2_000).as_bytes()).expect("a part is read");
     eventually("a first part is stored", || has_key(&server, 999));
     server.signal(Signal::KILL);
@@ -107,7 +114,9 @@ fn a_killed_import_is_resumed_without_loss_or_repeat() {
 
     let (mut child, mut pipe) = start(&server, &["--state", saved_path]);
     pipe.write_all(lines(0..10_000).as_bytes()).expect("a part is read");
-    eventually("a part is confirmed", || state(&saved).is_some_and(|state| state["totals"]["lines"].as_u64() > Some(0)));
+    eventually("a part is confirmed", || {
+        state(&saved).is_some_and(|state| state["totals"]["lines"].as_u64() > Some(0))
+    });
     // What is confirmed in the file lags behind what is stored.
     pipe.write_all(lines(10_000..15_000).as_bytes()).expect("a part is read");
     eventually("more is stored", || has_key(&server, 13_000));
@@ -132,16 +141,22 @@ fn a_state_counts_for_its_own_input_and_its_own_server() {
     let (saved, input) = (dir.path().join("state"), dir.path().join("input"));
     let (saved_path, path) = (saved.to_str().expect("UTF-8"), input.to_str().expect("UTF-8"));
     // A wrong line leaves the state.
-    std::fs::write(&input, format!("{}x\n{}", lines(0..3_000), lines(3_000..4_000))).expect("a file");
+    std::fs::write(&input, format!("{}x\n{}", lines(0..3_000), lines(3_000..4_000)))
+        .expect("a file");
     let output = server.client(&["import", path, "--state", saved_path], b"");
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("line 3001: "), "{}", text(&output.stderr));
 
-    let resume = |server: &Server| server.client(&["import", path, "--resume", "--state", saved_path], b"");
+    let resume =
+        |server: &Server| server.client(&["import", path, "--resume", "--state", saved_path], b"");
     std::fs::write(&input, lines(1..4_000)).expect("a file");
     let output = resume(&server);
     expect_exit(&output, 2);
-    assert!(text(&output.stderr).contains("not the one whose import broke off"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("not the one whose import broke off"),
+        "{}",
+        text(&output.stderr)
+    );
     let other = Server::start(&dir.path().join("other"), &[]);
     let output = resume(&other);
     expect_exit(&output, 2);
@@ -169,13 +184,15 @@ fn a_signal_ends_an_import_and_says_how_to_go_on() {
     let (child, mut pipe) = start(&server, &["--state", saved_path]);
     pipe.write_all(lines(0..5_000).as_bytes()).expect("a part is read");
     eventually("a part is stored", || has_key(&server, 3_000));
-    let pid = rustix::process::Pid::from_raw(i32::try_from(child.id()).expect("a pid")).expect("a pid");
+    let pid =
+        rustix::process::Pid::from_raw(i32::try_from(child.id()).expect("a pid")).expect("a pid");
     rustix::process::kill_process(pid, Signal::INT).expect("the import is there");
     let output = child.wait_with_output().expect("the import ends");
     drop(pipe);
     expect_exit(&output, 130);
     assert!(text(&output.stderr).contains("--resume"), "{}", text(&output.stderr));
-    let output = server.client(&["import", "-", "--resume", "--state", saved_path], lines(0..6_000).as_bytes());
+    let output = server
+        .client(&["import", "-", "--resume", "--state", saved_path], lines(0..6_000).as_bytes());
     assert_eq!(expect_exit(&output, 0), "6000 entries stored\n");
     assert_each_once(&server, 6_000);
     server.stop();

@@ -39,11 +39,18 @@ fn what_libreoffice_saved_gives_the_same_entries() {
     for (name, options, ..) in FORMS {
         import(&server, "entries.ndjson");
         let kept = text(&fs::read(fixture(&format!("{name}.exported.csv"))).expect("a fixture"));
-        assert_eq!(export(&server, options), kept, "the export has changed: run `make test-spreadsheet`");
+        assert_eq!(
+            export(&server, options),
+            kept,
+            "the export has changed: run `make test-spreadsheet`"
+        );
         let mut expected = take_entries(&server);
         if options.contains(&"--columns") {
             // The layout of a document is in no column.
-            let indented = expected.iter_mut().find(|entry| entry["key"] == "indented").expect("the indented document");
+            let indented = expected
+                .iter_mut()
+                .find(|entry| entry["key"] == "indented")
+                .expect("the indented document");
             indented["json"] = Value::from("{\"a\":[1]}");
         }
         import(&server, &format!("{name}.saved.csv"));
@@ -62,11 +69,24 @@ fn libreoffice_opens_adds_up_and_saves_each_form() {
         let resaved = |table: &str| {
             fs::write(dir.path().join("table.csv"), table).expect("a file");
             let mut office = Command::new("soffice");
-            office.current_dir(dir.path()).env("LC_ALL", format!("{}.UTF-8", language.replace('-', "_")));
+            office
+                .current_dir(dir.path())
+                .env("LC_ALL", format!("{}.UTF-8", language.replace('-', "_")));
             office.arg(format!("-env:UserInstallation=file://{}/{language}", dir.path().display()));
             // UTF-8, in the language of the program, with dates and formulas recognised.
-            office.args(["--headless", &format!("--infilter=CSV:{delimiter},34,76,1,,0,false,true,false,false,false,0,true")]);
-            office.args(["--convert-to", &format!("csv:Text - txt - csv (StarCalc):{delimiter},34,76"), "--outdir", "saved", "table.csv"]);
+            office.args([
+                "--headless",
+                &format!(
+                    "--infilter=CSV:{delimiter},34,76,1,,0,false,true,false,false,false,0,true"
+                ),
+            ]);
+            office.args([
+                "--convert-to",
+                &format!("csv:Text - txt - csv (StarCalc):{delimiter},34,76"),
+                "--outdir",
+                "saved",
+                "table.csv",
+            ]);
             expect_exit(&run(office, b""), 0);
             text(&fs::read(dir.path().join("saved/table.csv")).expect("LibreOffice saved it"))
         };
@@ -74,11 +94,19 @@ fn libreoffice_opens_adds_up_and_saves_each_form() {
         fs::write(fixture(&format!("{name}.saved.csv")), resaved(&table)).expect("a file");
         fs::write(fixture(&format!("{name}.exported.csv")), table).expect("a file");
         // 12.5, -5 and -40.10 in the column `total`; -5, 12.5 and -7.25 in the column `value`.
-        let (prefix, column, sum) = if options.contains(&"--columns") { ("order:", 'C', "-32.6") } else { ("json:0", 'B', "0.25") };
+        let (prefix, column, sum) = if options.contains(&"--columns") {
+            ("order:", 'C', "-32.6")
+        } else {
+            ("json:0", 'B', "0.25")
+        };
         let table = export(&server, &[options, &["--prefix", prefix]].concat());
         let saved = resaved(&format!("{table}={column}2+{column}3+{column}4\r\n"));
         let first = saved.lines().last().and_then(|row| row.split(char::from(delimiter)).next());
-        assert_eq!(first, Some(&*sum.replace('.', if delimiter == b';' { "," } else { "." })), "{name}: {saved}");
+        assert_eq!(
+            first,
+            Some(&*sum.replace('.', if delimiter == b';' { "," } else { "." })),
+            "{name}: {saved}"
+        );
     }
     server.stop();
 }

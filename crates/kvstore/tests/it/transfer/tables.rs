@@ -22,7 +22,10 @@ fn flags(case: &Value) -> Vec<String> {
     let options = case["options"].as_object().into_iter().flatten();
     let flag = |(name, value): (&String, &Value)| match value {
         Value::String(text) => format!("--{name}={text}"),
-        Value::Array(names) => format!("--{name}={}", names.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")),
+        Value::Array(names) => format!(
+            "--{name}={}",
+            names.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")
+        ),
         _ => format!("--{name}"),
     };
     options.map(flag).collect()
@@ -35,21 +38,30 @@ fn with<'a>(first: &[&'a str], flags: &'a [String]) -> Vec<&'a str> {
 /// All entries in the form of the cases. They are deleted.
 pub(crate) fn take_entries(server: &Server) -> Vec<Value> {
     let client = Client::new(&server.url, None).expect("a client");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let exported = expect_exit(&server.client(&["export"], b""), 0);
     let entry = |line: &str| {
         let line: Value = serde_json::from_str(line).expect("JSON");
         let key = Key::new(line.get("key").and_then(Value::as_str).expect("a key")).expect("a key");
-        let bytes = runtime.block_on(client.get_raw(&key)).expect("an answer").expect("an entry").value;
+        let bytes =
+            runtime.block_on(client.get_raw(&key)).expect("an answer").expect("an entry").value;
         runtime.block_on(client.delete(&key, &DeleteOptions::default())).expect("it is deleted");
         let is_json = line.get("content_type").is_some_and(|kind| kind == "application/json");
         let value = match str::from_utf8(&bytes) {
             Ok(text) => (if is_json { "json" } else { "text" }, json!(text)),
             Err(_) => ("base64", json!(STANDARD.encode(&bytes))),
         };
-        let content_type = line.get("content_type").filter(|_| !is_json).map(|kind| ("content_type", kind.clone()));
+        let content_type = line
+            .get("content_type")
+            .filter(|_| !is_json)
+            .map(|kind| ("content_type", kind.clone()));
         let expires = line.get("expires_at").map(|_| ("expires", json!(true)));
-        [("key", json!(key.as_str())), value].into_iter().chain(content_type).chain(expires).collect()
+        [("key", json!(key.as_str())), value]
+            .into_iter()
+            .chain(content_type)
+            .chain(expires)
+            .collect()
     };
     exported.lines().map(entry).collect()
 }
@@ -64,15 +76,24 @@ fn sorted(entries: &Value) -> Vec<Value> {
 fn each_table_gives_its_entries_or_a_message_that_names_the_cause() {
     let (server, _dir) = server();
     for case in cases("import") {
-        let bytes =
-            case["text"].as_str().map_or_else(|| STANDARD.decode(case["base64"].as_str().expect("bytes")).expect("base64"), Vec::from);
+        let bytes = case["text"].as_str().map_or_else(
+            || STANDARD.decode(case["base64"].as_str().expect("bytes")).expect("base64"),
+            Vec::from,
+        );
         let output = server.client(&with(&["import", "-"], &flags(&case)), &bytes);
-        let (name, said, entries) = (&case["name"], text(&output.stderr).to_lowercase(), take_entries(&server));
-        let parts = case["refused"].as_array().into_iter().flatten().chain([&case["warns"]]).filter_map(Value::as_str);
+        let (name, said, entries) =
+            (&case["name"], text(&output.stderr).to_lowercase(), take_entries(&server));
+        let parts = case["refused"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .chain([&case["warns"]])
+            .filter_map(Value::as_str);
         for part in parts {
             assert!(said.contains(&part.to_lowercase()), "{name}: {part:?} is missing in {said}");
         }
-        let (code, expected) = case.get("entries").map_or((2, Vec::new()), |entries| (0, sorted(entries)));
+        let (code, expected) =
+            case.get("entries").map_or((2, Vec::new()), |entries| (0, sorted(entries)));
         assert_eq!((output.status.code(), entries), (Some(code), expected), "{name}: {said}");
     }
     server.stop();
@@ -84,12 +105,23 @@ fn each_export_is_its_table_and_comes_back() {
     for case in cases("export") {
         let entries = sorted(&case["entries"]);
         for entry in &entries {
-            let kind = entry["content_type"].as_str().or(entry.get("json").map(|_| "application/json"));
-            let kind: Vec<_> = kind.map(|kind| format!("--content-type={kind}")).into_iter().collect();
+            let kind =
+                entry["content_type"].as_str().or(entry.get("json").map(|_| "application/json"));
+            let kind: Vec<_> =
+                kind.map(|kind| format!("--content-type={kind}")).into_iter().collect();
             let value = entry["text"].as_str().or(entry["json"].as_str()).expect("a value");
-            expect_exit(&server.client(&with(&["put", entry["key"].as_str().expect("a key"), "-"], &kind), value.as_bytes()), 0);
+            expect_exit(
+                &server.client(
+                    &with(&["put", entry["key"].as_str().expect("a key"), "-"], &kind),
+                    value.as_bytes(),
+                ),
+                0,
+            );
         }
-        let table = expect_exit(&server.client(&with(&["export", "--format", "csv"], &flags(&case)), b""), 0);
+        let table = expect_exit(
+            &server.client(&with(&["export", "--format", "csv"], &flags(&case)), b""),
+            0,
+        );
         assert_eq!(table, case["text"].as_str().expect("a table"), "{}", case["name"]);
         assert_eq!(take_entries(&server), entries);
         expect_exit(&server.client(&["import", "-"], table.as_bytes()), 0);
@@ -101,38 +133,58 @@ fn each_export_is_its_table_and_comes_back() {
 #[test]
 fn a_member_of_a_late_page_has_its_column_and_what_fits_none_has_one_cell() {
     let (server, dir) = server();
-    let mut lines: String = (0..1_200).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":{{\"n\":{n}}}}}\n")).collect();
+    let mut lines: String =
+        (0..1_200).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":{{\"n\":{n}}}}}\n")).collect();
     let long = "x".repeat(40_000);
-    for (key, value) in [("l", r#"{"late":1}"#), ("m", "[1]"), ("n", r#"{" n":1}"#), ("o", &format!(r#"{{"n":"{long}"}}"#))] {
+    for (key, value) in [
+        ("l", r#"{"late":1}"#),
+        ("m", "[1]"),
+        ("n", r#"{" n":1}"#),
+        ("o", &format!(r#"{{"n":"{long}"}}"#)),
+    ] {
         lines.push_str(&format!("{{\"key\":\"{key}\",\"value\":{value}}}\n"));
     }
     expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);
     let table = expect_exit(&server.client(&["export", "--format", "csv", "--columns"], b""), 0);
-    assert!(table.starts_with("key,n,late,kv:value,") && table.contains("\r\nl,,1,,"), "{}", &table[..200]);
+    assert!(
+        table.starts_with("key,n,late,kv:value,") && table.contains("\r\nl,,1,,"),
+        "{}",
+        &table[..200]
+    );
     let other = Server::start(&dir.path().join("other"), &[]);
     expect_exit(&other.client(&["import", "-"], table.as_bytes()), 0);
-    assert!(other.client(&["export"], b"").stdout == server.client(&["export"], b"").stdout, "the entries differ");
+    assert!(
+        other.client(&["export"], b"").stdout == server.client(&["export"], b"").stdout,
+        "the entries differ"
+    );
     let cut = other.client(&["import", "-"], table.replace(&long, &long[..32_000]).as_bytes());
     expect_exit(&cut, 2);
-    assert!(text(&cut.stderr).contains("row 1205: column \"kv:value\": it had 40008 characters"), "{}", text(&cut.stderr));
+    assert!(
+        text(&cut.stderr).contains("row 1205: column \"kv:value\": it had 40008 characters"),
+        "{}",
+        text(&cut.stderr)
+    );
 }
 
 /// An indented document was base64, which neither jq nor a person reads. Tables of that time have quotes around it.
 #[test]
 fn an_indented_document_can_be_exported_on_one_line_and_its_earlier_form_is_read() {
     let (server, _dir) = server();
-    let earlier =
-        "key,value,encoding,content_type,expires_at,guard\r\np,\"\"\"ewogICJhIjogMS4xMAp9Cg==\"\"\",base64,application/json,,\r\n";
+    let earlier = "key,value,encoding,content_type,expires_at,guard\r\np,\"\"\"ewogICJhIjogMS4xMAp9Cg==\"\"\",base64,application/json,,\r\n";
     expect_exit(&server.client(&["import", "-"], earlier.as_bytes()), 0);
     assert_eq!(expect_exit(&server.client(&["get", "p"], b""), 0), "{\n  \"a\": 1.10\n}\n");
     let line = expect_exit(&server.client(&["export", "--compact"], b""), 0);
-    assert_eq!(line, "{\"key\":\"p\",\"value\":{\"a\": 1.10},\"content_type\":\"application/json\"}\n");
+    assert_eq!(
+        line,
+        "{\"key\":\"p\",\"value\":{\"a\": 1.10},\"content_type\":\"application/json\"}\n"
+    );
     server.stop();
 }
 
 #[test]
 fn a_row_of_sums_is_reported() {
-    let output = run(kvstore(&["import", "-", "--key", "id", "--dry-run"]), b"id,n\n1,2\nTotal:,2\n");
+    let output =
+        run(kvstore(&["import", "-", "--key", "id", "--dry-run"]), b"id,n\n1,2\nTotal:,2\n");
     expect_exit(&output, 0);
     assert_eq!(text(&output.stderr), "1 entry came from what may be a row of sums: \"Total:\"\n");
 }
@@ -140,12 +192,24 @@ fn a_row_of_sums_is_reported() {
 #[test]
 fn a_picture_has_the_type_that_its_name_says_and_text_has_none() {
     let (server, dir) = server();
-    for (name, bytes) in [("a.PNG", &b"\x89PNG"[..]), ("b.json", b"{}"), ("c.ts", b"let a"), ("d.svg", b"<svg/>")] {
+    for (name, bytes) in
+        [("a.PNG", &b"\x89PNG"[..]), ("b.json", b"{}"), ("c.ts", b"let a"), ("d.svg", b"<svg/>")]
+    {
         let file = dir.path().join(name);
         std::fs::write(&file, bytes).expect("a file");
-        expect_exit(&server.client(&["put", name, "--file", file.to_str().expect("UTF-8")], b""), 0);
+        expect_exit(
+            &server.client(&["put", name, "--file", file.to_str().expect("UTF-8")], b""),
+            0,
+        );
     }
-    let types: Vec<_> = take_entries(&server).iter().map(|entry| (entry["content_type"].clone(), entry.get("json").is_some())).collect();
-    assert_eq!(types, [json!("image/png"), Value::Null, Value::Null, json!("image/svg+xml")].map(|kind| (kind, false)));
+    let types: Vec<_> = take_entries(&server)
+        .iter()
+        .map(|entry| (entry["content_type"].clone(), entry.get("json").is_some()))
+        .collect();
+    assert_eq!(
+        types,
+        [json!("image/png"), Value::Null, Value::Null, json!("image/svg+xml")]
+            .map(|kind| (kind, false))
+    );
     server.stop();
 }

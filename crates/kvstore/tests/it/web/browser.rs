@@ -23,8 +23,15 @@ fn expect_quiet(browser: &Browser, server: &Server, what: &str) {
     assert!(complaints.is_empty(), "{what}: the console says {complaints:#?}");
     let requests = browser.requests();
     // The browser's own first page is there before ours.
-    let own = |url: &String| [&*server.url, "data:", "blob:", "chrome:", "about:"].iter().any(|start| url.starts_with(start));
-    assert!(requests.iter().filter(|url| url.starts_with(&server.url)).count() >= 3, "{what}: only {requests:?} were asked for");
+    let own = |url: &String| {
+        [&*server.url, "data:", "blob:", "chrome:", "about:"]
+            .iter()
+            .any(|start| url.starts_with(start))
+    };
+    assert!(
+        requests.iter().filter(|url| url.starts_with(&server.url)).count() >= 3,
+        "{what}: only {requests:?} were asked for"
+    );
     let foreign: Vec<_> = requests.into_iter().filter(|url| !own(url)).collect();
     assert!(foreign.is_empty(), "{what} asked {foreign:?}");
 }
@@ -41,14 +48,26 @@ pub(crate) fn run_example(language: &str, code: &str, token: &str) -> String {
         _ => ("sh".into(), &["-ec"][..]),
     };
     let mut command = Command::new(program);
-    command.args(arguments).arg(code).current_dir(folder.path()).env("KVSTORE_TOKEN", token).env("PYTHONPATH", libraries::folder("python"));
+    command
+        .args(arguments)
+        .arg(code)
+        .current_dir(folder.path())
+        .env("KVSTORE_TOKEN", token)
+        .env("PYTHONPATH", libraries::folder("python"));
     expect_exit(&run(command, b""), 0)
 }
 
 /// Opens an operation in Swagger UI, fills its form in, and executes it; gives the status of the answer.
-fn try_out(browser: &Browser, operation: &str, fields: &[(&str, &str)], body: Option<&str>) -> String {
+fn try_out(
+    browser: &Browser,
+    operation: &str,
+    fields: &[(&str, &str)],
+    body: Option<&str>,
+) -> String {
     let block = format!("#operations-values-{operation}");
-    if browser.run(&format!("return document.querySelector('{block}.is-open') === null")) == Value::Bool(true) {
+    if browser.run(&format!("return document.querySelector('{block}.is-open') === null"))
+        == Value::Bool(true)
+    {
         browser.click(&format!("{block} .opblock-summary-control"));
         browser.click(&format!("{block} .try-out__btn"));
     }
@@ -60,14 +79,18 @@ fn try_out(browser: &Browser, operation: &str, fields: &[(&str, &str)], body: Op
     }
     browser.run(&format!("document.querySelector('{block} .btn-clear')?.click()"));
     browser.click(&format!("{block} .execute"));
-    let status = format!("document.querySelector('{block} .live-responses-table .response .response-col_status')?.innerText");
+    let status = format!(
+        "document.querySelector('{block} .live-responses-table .response .response-col_status')?.innerText"
+    );
     browser.wait(&format!("an answer to {operation}"), &format!("/^\\d+/.test({status} ?? '')"));
     let status = browser.run(&format!("return {status}"));
     status.as_str().expect("a status").split_whitespace().next().expect("a status").to_owned()
 }
 
 fn answer_body(browser: &Browser, operation: &str) -> String {
-    let text = format!("return document.querySelector('#operations-values-{operation} .live-responses-table .highlight-code').innerText");
+    let text = format!(
+        "return document.querySelector('#operations-values-{operation} .live-responses-table .highlight-code').innerText"
+    );
     browser.run(&text).as_str().expect("a body").to_owned()
 }
 
@@ -79,8 +102,13 @@ fn swagger_ui_shows_every_operation_and_tries_them_out_with_the_token_that_was_t
     browser.open(&format!("{}/kv-store/docs/", server.url));
     browser.wait("Swagger UI", "document.querySelectorAll('.opblock').length > 0");
     let schema = server.http_get("/kv-store/schema/");
-    let schema: Value = serde_json::from_str(schema.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
-    let methods = schema["paths"].as_object().expect("paths").values().flat_map(|item| item.as_object().expect("an item").keys());
+    let schema: Value =
+        serde_json::from_str(schema.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
+    let methods = schema["paths"]
+        .as_object()
+        .expect("paths")
+        .values()
+        .flat_map(|item| item.as_object().expect("an item").keys());
     let operations = methods.filter(|method| *method != "head").count();
     assert_eq!(
         browser.run("return document.querySelectorAll('.opblock').length"),
@@ -89,7 +117,11 @@ fn swagger_ui_shows_every_operation_and_tries_them_out_with_the_token_that_was_t
     );
     browser.picture("swagger");
 
-    assert_eq!(try_out(&browser, "put_value", &[("key", "a/b")], Some("{\"value\": \"1\"}")), "401", "without a token");
+    assert_eq!(
+        try_out(&browser, "put_value", &[("key", "a/b")], Some("{\"value\": \"1\"}")),
+        "401",
+        "without a token"
+    );
     let complaints = browser.complaints();
     assert!(complaints.iter().all(|line| line.contains("401")), "{complaints:?}");
     browser.run("scrollTo(0, 0)");
@@ -99,12 +131,21 @@ fn swagger_ui_shows_every_operation_and_tries_them_out_with_the_token_that_was_t
     browser.click(".auth-btn-wrapper .authorize");
     browser.click(".auth-btn-wrapper .btn-done");
 
-    for (key, value) in [("a/b", "slash"), ("a/b/", "slash at the end"), ("ä ?#%2F&", "all of it encoded")] {
+    for (key, value) in
+        [("a/b", "slash"), ("a/b/", "slash at the end"), ("ä ?#%2F&", "all of it encoded")]
+    {
         let body = format!("{{\"value\": \"{value}\"}}");
-        assert_eq!(try_out(&browser, "put_value", &[("key", key)], Some(&body)), "201", "PUT {key}");
+        assert_eq!(
+            try_out(&browser, "put_value", &[("key", key)], Some(&body)),
+            "201",
+            "PUT {key}"
+        );
         assert_eq!(try_out(&browser, "read_value", &[("key", key)], None), "200", "GET {key}");
         let shown = answer_body(&browser, "read_value");
-        assert!(shown.contains(&format!("\"key\": \"{key}\"")) && shown.contains(value), "{key}: {shown}");
+        assert!(
+            shown.contains(&format!("\"key\": \"{key}\"")) && shown.contains(value),
+            "{key}: {shown}"
+        );
         let mut get = kvstore(&["get", key]);
         get.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", "s3cret");
         assert_eq!(expect_exit(&run(get, b""), 0), value, "what the page stored under {key}");
@@ -125,35 +166,65 @@ fn redoc_and_the_landing_page_render() {
     let server = Server::start(folder.path(), &[]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/redoc/", server.url));
-    browser.wait("ReDoc", "document.querySelector('[data-section-id=\"tag/values/operation/put_value\"]') !== null");
-    browser.wait("the search of ReDoc", "document.querySelector('input[type=text], input[type=search]') !== null");
+    browser.wait(
+        "ReDoc",
+        "document.querySelector('[data-section-id=\"tag/values/operation/put_value\"]') !== null",
+    );
+    browser.wait(
+        "the search of ReDoc",
+        "document.querySelector('input[type=text], input[type=search]') !== null",
+    );
     browser.type_in("input[type=text], input[type=search]", "expiry");
-    browser.wait("an answer of the search, which runs in a worker", "document.querySelector('[data-role=\"search:results\"] li') !== null");
+    browser.wait(
+        "an answer of the search, which runs in a worker",
+        "document.querySelector('[data-role=\"search:results\"] li') !== null",
+    );
     browser.picture("redoc-search");
     browser.run("document.querySelector('[data-section-id=\"tag/values/operation/put_value\"]').scrollIntoView()");
     browser.picture("redoc");
-    assert_eq!(browser.run("return document.querySelector('.operation-type.head')"), Value::Null, "no GET again as HEAD");
+    assert_eq!(
+        browser.run("return document.querySelector('.operation-type.head')"),
+        Value::Null,
+        "no GET again as HEAD"
+    );
     browser.prefer("dark");
     let colours = "[getComputedStyle(document.body).backgroundColor, getComputedStyle(document.querySelector('.redoc-wrap')).color]";
-    browser.wait("light text on a dark page", &format!("{colours}.join() === 'rgb(26, 34, 33),rgb(230, 237, 236)'"));
+    browser.wait(
+        "light text on a dark page",
+        &format!("{colours}.join() === 'rgb(26, 34, 33),rgb(230, 237, 236)'"),
+    );
     browser.picture("redoc-dark");
     expect_quiet(&browser, &server, "ReDoc");
     browser.prefer("light");
-    browser.wait("a light page", &format!("{colours}.join() === 'rgb(255, 255, 255),rgb(22, 32, 31)'"));
+    browser.wait(
+        "a light page",
+        &format!("{colours}.join() === 'rgb(255, 255, 255),rgb(22, 32, 31)'"),
+    );
 
     browser.click(".bar .home");
     browser.wait("the landing page", "document.getElementById('choices')?.hidden === false");
     let command = browser.run("return document.getElementById('command').innerText");
     let command = command.as_str().expect("a command");
-    assert!(command.starts_with(&format!("curl -X PUT {}/kv-store/v1/kv/hello/", server.url)), "{command}");
+    assert!(
+        command.starts_with(&format!("curl -X PUT {}/kv-store/v1/kv/hello/", server.url)),
+        "{command}"
+    );
     let said = run_example("curl", command, "");
-    assert_eq!(said.matches("\"value\":\"world\"").count(), 2, "what is to copy stores and reads: {said}");
+    assert_eq!(
+        said.matches("\"value\":\"world\"").count(),
+        2,
+        "what is to copy stores and reads: {said}"
+    );
     assert_eq!(browser.run("return document.querySelector('h1').innerText"), "kvstore");
     browser.picture("landing");
     browser.prefer("dark");
     browser.picture("landing-dark");
     browser.resize(400, 900);
-    assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth"), true, "it fits on a telephone");
+    assert_eq!(
+        browser.run("return document.documentElement.scrollWidth <= innerWidth"),
+        true,
+        "it fits on a telephone"
+    );
     assert_eq!(
         browser.run("const { scrollWidth, clientWidth } = command.parentElement; return scrollWidth <= clientWidth"),
         true,
@@ -171,16 +242,22 @@ fn the_examples_and_recipes_of_the_landing_page_run() {
     let server = Server::start_with(folder.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     let browser = Browser::start();
     browser.open(&server.url);
-    for (button, language, printed) in [(1, "curl", "\"value\":\"world\""), (2, "javascript", "world\n"), (3, "python", "world\n")] {
+    for (button, language, printed) in
+        [(1, "curl", "\"value\":\"world\""), (2, "javascript", "world\n"), (3, "python", "world\n")]
+    {
         browser.click(&format!(".languages button:nth-child({button})"));
-        let code = browser.run("return document.querySelector('.example:not([hidden]) pre').innerText");
+        let code =
+            browser.run("return document.querySelector('.example:not([hidden]) pre').innerText");
         let said = run_example(language, code.as_str().expect("code"), "s3cret");
         assert!(said.contains(printed) && !said.contains("problem"), "{language}: {said}");
     }
     let code =
         browser.run("return [...document.querySelectorAll('#javascript, .recipes code')].map((code) => code.textContent).join('\\n')");
     run_example("javascript", code.as_str().expect("code"), "s3cret");
-    assert_eq!(expect_exit(&server.client(&["get", "session:1", "--token", "s3cret"], b""), 0), r#"{"user":"ada","page":7}"#);
+    assert_eq!(
+        expect_exit(&server.client(&["get", "session:1", "--token", "s3cret"], b""), 0),
+        r#"{"user":"ada","page":7}"#
+    );
     drop(browser);
     server.stop();
 }
@@ -226,7 +303,10 @@ fn a_page_of_another_port_cannot_write() {
         server.url
     ));
     browser.click("button");
-    browser.wait("the answer to the form", "document.body.innerText.includes('urn:kvstore:problem:cross-origin')");
+    browser.wait(
+        "the answer to the form",
+        "document.body.innerText.includes('urn:kvstore:problem:cross-origin')",
+    );
     browser.open(&format!("{}/kv-store/admin/", server.url));
     batch("own");
     assert_eq!(expect_exit(&server.client(&["list", "--keys-only"], b""), 0), "own\n");

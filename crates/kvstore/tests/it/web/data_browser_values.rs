@@ -25,7 +25,15 @@ fn values_are_made_looked_at_changed_and_deleted() {
 fn the_same_over_postgres() {
     let postgres = Postgres::shared().expect("a cluster");
     let database = postgres.database().expect("a database");
-    let command = kvstore(&["serve", "--storage", "postgres", "--database-url", &database, "--listen", "127.0.0.1:0"]);
+    let command = kvstore(&[
+        "serve",
+        "--storage",
+        "postgres",
+        "--database-url",
+        &database,
+        "--listen",
+        "127.0.0.1:0",
+    ]);
     tour(Server::start_command(command), false);
 }
 
@@ -34,7 +42,11 @@ fn tour(server: Server, has_feed: bool) {
     let browser = Browser::start();
     open(&browser, &server);
     wait_for(&browser, "No keys here yet");
-    assert_eq!(browser.run("return document.getElementById('reload') === null"), has_feed, "without a feed there is a button");
+    assert_eq!(
+        browser.run("return document.getElementById('reload') === null"),
+        has_feed,
+        "without a feed there is a button"
+    );
     browser.click("#new");
     browser.type_in("#key", "docs/ada");
     browser.paste_in("#text", r#"{"born": 1815.0, "big": 12345678901234567890}"#);
@@ -51,7 +63,11 @@ fn tour(server: Server, has_feed: bool) {
     browser.picture("data-edit");
     browser.click("#save");
     wait_for(&browser, "version 2");
-    assert_eq!(get("docs/ada"), r#"{"born": 1.10, "big": 12345678901234567891}"#, "on one line, as it was, with its digits");
+    assert_eq!(
+        get("docs/ada"),
+        r#"{"born": 1.10, "big": 12345678901234567891}"#,
+        "on one line, as it was, with its digits"
+    );
     wait_for(&browser, "expires in 1 hour");
 
     browser.paste_in("#text", "[1]");
@@ -68,7 +84,10 @@ fn tour(server: Server, has_feed: bool) {
     browser.click("#rename");
     browser.type_in("#answer", "docs/lovelace");
     browser.click("#ask-ok");
-    browser.wait("the new name", "document.getElementById('value-title')?.textContent === 'docs/lovelace'");
+    browser.wait(
+        "the new name",
+        "document.getElementById('value-title')?.textContent === 'docs/lovelace'",
+    );
     expect_exit(&server.client(&["get", "docs/ada"], b""), 1);
     click_line(&browser, "docs/");
     click_line(&browser, "lovelace");
@@ -134,9 +153,17 @@ fn importing_and_editing_change_nothing_but_what_was_meant() {
     let browser = Browser::start();
     open(&browser, &server);
     let document = r#"{"id":1234567890123456789,"price":1.10,"of":[{"a":"}"}]}"#;
-    import(&browser, "lines.ndjson", &format!("{{\"key\":\"digits\", \"value\": {document}, \"version\": 3}}\n"));
+    import(
+        &browser,
+        "lines.ndjson",
+        &format!("{{\"key\":\"digits\", \"value\": {document}, \"version\": 3}}\n"),
+    );
     assert_eq!(get("digits"), document);
-    import(&browser, "array.jsonl", &format!("[\n  {{\"key\": \"in an array\",\n \"value\": {document}}}\n]"));
+    import(
+        &browser,
+        "array.jsonl",
+        &format!("[\n  {{\"key\": \"in an array\",\n \"value\": {document}}}\n]"),
+    );
     wait_for(&browser, "in an array");
     assert_eq!(get("in an array"), document);
     import(&browser, "map.json", &format!("{{\"in a map\": {document}}}"));
@@ -196,7 +223,11 @@ fn nothing_stored_becomes_markup_and_a_picture_is_shown() {
     }
     click_line(&browser, "pixel");
     browser.wait("the picture", "document.querySelector('#value img')?.naturalWidth === 1");
-    assert_eq!(browser.run("return window.ran === undefined"), true, "something that is stored was run");
+    assert_eq!(
+        browser.run("return window.ran === undefined"),
+        true,
+        "something that is stored was run"
+    );
     // The value itself, opened by its address.
     browser.open(&format!("{}/kv-store/v1/kv/page/?raw=true", server.url));
     assert_eq!(browser.run("return window.ran === undefined"), true, "a stored page was run");

@@ -40,14 +40,25 @@ const FOLLOW: &str = "
     });";
 
 /// Writes one key after the other until it is stopped; gives the revision and the key of each.
-async fn write(writer: usize, example: &Example, stop: CancellationToken, done: watch::Sender<u64>) -> Vec<(u64, String)> {
+async fn write(
+    writer: usize,
+    example: &Example,
+    stop: CancellationToken,
+    done: watch::Sender<u64>,
+) -> Vec<(u64, String)> {
     let proxy = example.client(0);
     let mut acknowledged = Vec::new();
     while !stop.is_cancelled() {
         let name = format!("live/{writer}/{}", acknowledged.len());
-        let options = PutOptions { idempotency: Some(IdempotencyKey::new(&name).expect("a key")), ..PutOptions::default() };
+        let options = PutOptions {
+            idempotency: Some(IdempotencyKey::new(&name).expect("a key")),
+            ..PutOptions::default()
+        };
         let put = loop {
-            match proxy.put(&Key::new(&name).expect("a key"), Bytes::from_static(b"on"), &options).await {
+            match proxy
+                .put(&Key::new(&name).expect("a key"), Bytes::from_static(b"on"), &options)
+                .await
+            {
                 Ok(put) => break put,
                 Err(error) => assert!(error.is_retryable(), "{name}: {error}"),
             }
@@ -88,14 +99,29 @@ async fn a_tab_sees_every_write_in_order_while_leaders_are_killed() {
     let mut written = writers.join_all().await.concat();
     written.sort();
 
-    browser.wait("all writes", &format!("streams.every(({{ seen }}) => seen.size >= {})", written.len()));
+    browser.wait(
+        "all writes",
+        &format!("streams.every(({{ seen }}) => seen.size >= {})", written.len()),
+    );
     for stream in 0..3 {
         let seen = browser.run(&format!("return [...streams[{stream}].seen]"));
-        let seen = seen.as_array().expect("a list").iter().map(|change| (change[1].as_u64(), change[0].as_str()));
-        let wrong = seen.zip(&written).find(|(seen, (revision, key))| *seen != (Some(*revision), Some(key.as_str())));
-        assert_eq!(wrong, None, "stream {stream}: the first change that differs from what was written");
+        let seen = seen
+            .as_array()
+            .expect("a list")
+            .iter()
+            .map(|change| (change[1].as_u64(), change[0].as_str()));
+        let wrong = seen
+            .zip(&written)
+            .find(|(seen, (revision, key))| *seen != (Some(*revision), Some(key.as_str())));
+        assert_eq!(
+            wrong, None,
+            "stream {stream}: the first change that differs from what was written"
+        );
     }
-    assert_eq!(browser.run("return streams.map(({ seen }) => seen.size)"), Value::from(vec![written.len(); 3]));
+    assert_eq!(
+        browser.run("return streams.map(({ seen }) => seen.size)"),
+        Value::from(vec![written.len(); 3])
+    );
     let opened = browser.run("return streams.reduce((sum, { opened }) => sum + opened, 0)");
     assert!(opened.as_u64() > Some(3), "no stream was cut: {opened}");
 }

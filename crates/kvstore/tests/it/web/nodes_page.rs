@@ -16,15 +16,30 @@ fn fits(browser: &Browser) -> bool {
 fn a_lost_node_stands_out_with_the_command_that_replaces_it() {
     let nodes = Nodes::new(4);
     let mut running: Vec<_> = (0..3).map(|node| nodes.start(node, &[0, 1, 2])).collect();
-    eventually("the cluster is made", || running[0].client(&["put", "a", "1"], b"").status.success());
+    eventually("the cluster is made", || {
+        running[0].client(&["put", "a", "1"], b"").status.success()
+    });
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/", running[0].url));
     browser.wait("the link", "!document.getElementById('nodes-link').hidden");
     browser.wait("a preview", "document.querySelector('.key .preview')?.innerText === '1'");
     browser.click("#nodes-link");
-    browser.wait("three nodes", &format!("{ROWS}.length === 3 && !{ROWS}.some((row) => row.classList.contains('lost'))"));
-    assert_eq!(browser.run("return document.querySelector('#nodes-list .tag').parentElement.firstChild.textContent"), nodes.address(0));
-    assert_eq!(browser.run(&format!("return {ROWS}.filter((row) => row.cells[1].textContent === 'leader').length")), 1);
+    browser.wait(
+        "three nodes",
+        &format!("{ROWS}.length === 3 && !{ROWS}.some((row) => row.classList.contains('lost'))"),
+    );
+    assert_eq!(
+        browser.run(
+            "return document.querySelector('#nodes-list .tag').parentElement.firstChild.textContent"
+        ),
+        nodes.address(0)
+    );
+    assert_eq!(
+        browser.run(&format!(
+            "return {ROWS}.filter((row) => row.cells[1].textContent === 'leader').length"
+        )),
+        1
+    );
     browser.picture("nodes");
 
     let lost = nodes.address(2);
@@ -52,7 +67,11 @@ fn a_lost_node_stands_out_with_the_command_that_replaces_it() {
     running.remove(1);
     drop(new);
     browser.wait("the reason", "document.getElementById('nodes-problem').innerText.includes('A majority of the nodes is gone')");
-    assert_eq!(browser.run("return document.querySelector('#nodes-lost code')"), serde_json::Value::Null, "nobody could take a node in");
+    assert_eq!(
+        browser.run("return document.querySelector('#nodes-lost code')"),
+        serde_json::Value::Null,
+        "nobody could take a node in"
+    );
     browser.picture("nodes-majority");
 }
 
@@ -65,7 +84,10 @@ fn a_single_node_has_no_page_of_nodes() {
     browser.wait("its health", "document.getElementById('health').innerText.startsWith('healthy')");
     assert_eq!(browser.run("return document.getElementById('nodes-link').hidden"), true);
     browser.open(&format!("{}/kv-store/admin/#nodes", server.url));
-    browser.wait("the reason", "document.getElementById('nodes-problem').innerText === 'This node is not in a cluster.'");
+    browser.wait(
+        "the reason",
+        "document.getElementById('nodes-problem').innerText === 'This node is not in a cluster.'",
+    );
     drop(browser);
     server.stop();
 }

@@ -31,7 +31,9 @@ fn a_token_is_made_shown_once_and_revoked() {
     let token = browser.run("return document.querySelector('#made-token').textContent");
     let put = |key: &str| {
         let mut command = kvstore(&["put", key, "1"]);
-        command.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", token.as_str().expect("a token"));
+        command
+            .env("KVSTORE_URL", &server.url)
+            .env("KVSTORE_TOKEN", token.as_str().expect("a token"));
         run(command, b"")
     };
     expect_exit(&put("web:a"), 0);
@@ -40,11 +42,16 @@ fn a_token_is_made_shown_once_and_revoked() {
     browser.click("dialog .filled");
     browser.wait("its line", "document.querySelector('#tokens tr')?.innerText.match(/read on all keys\\s+write on web:/)");
     browser.picture("tokens");
-    assert!(!browser.run("return document.body.innerHTML").as_str().expect("a text").contains(token.as_str().expect("a token")));
+    assert!(
+        !browser
+            .run("return document.body.innerHTML")
+            .as_str()
+            .expect("a text")
+            .contains(token.as_str().expect("a token"))
+    );
     browser.resize(400, 900);
     assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth"), true);
-    let lines =
-        "const name = new Range(); name.selectNodeContents(document.querySelector('#tokens th')); return name.getClientRects().length";
+    let lines = "const name = new Range(); name.selectNodeContents(document.querySelector('#tokens th')); return name.getClientRects().length";
     assert_eq!(browser.run(lines), 1, "the name is not broken");
     browser.picture("tokens-narrow");
     browser.click("#tokens button");

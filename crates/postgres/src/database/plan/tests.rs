@@ -11,7 +11,11 @@ fn key(text: &str) -> Key {
 }
 
 fn put(name: &str) -> Item {
-    Item { key: key(name), mutation: Mutation::Put { value: "v".into(), ttl: None }, condition: None }
+    Item {
+        key: key(name),
+        mutation: Mutation::Put { value: "v".into(), ttl: None },
+        condition: None,
+    }
 }
 
 fn delete(name: &str) -> Item {
@@ -24,7 +28,14 @@ fn batch(items: Vec<Item>) -> WriteBatch {
 
 fn stored(revision: u64, expires_at: Option<Timestamp>) -> Stored {
     let at = Timestamp::from_micros(5);
-    let header = Header { version: 3, revision: Revision(revision), created_at: at, updated_at: at, expires_at, value_len: 1 };
+    let header = Header {
+        version: 3,
+        revision: Revision(revision),
+        created_at: at,
+        updated_at: at,
+        expires_at,
+        value_len: 1,
+    };
     Stored { header, is_tombstone: false }
 }
 
@@ -43,8 +54,14 @@ fn snapshot(rows: &[(&str, Stored)], members: u64) -> Snapshot {
 }
 
 fn written(plan: &Plan<'_>) -> Vec<(String, Option<u64>, u64, u64)> {
-    let shown =
-        |row: FinalRow<'_>| (row.key.as_str().to_owned(), row.value.map(|_| row.header.version), row.header.revision.0, row.prior.0);
+    let shown = |row: FinalRow<'_>| {
+        (
+            row.key.as_str().to_owned(),
+            row.value.map(|_| row.header.version),
+            row.header.revision.0,
+            row.prior.0,
+        )
+    };
     plan.rows().into_iter().map(shown).collect()
 }
 
@@ -70,16 +87,28 @@ fn what_changes_nothing_writes_nothing() {
     let batches = [batch(vec![absent]), batch(vec![delete("b")])];
     let plan = Plan::new(batches.iter(), &snapshot(&[], 2));
     assert!(plan.is_empty());
-    assert!(matches!(&plan.outcomes[..], [Some(Outcome::ConditionFailed(_)), Some(Outcome::Unchanged)]), "{:?}", plan.outcomes);
+    assert!(
+        matches!(&plan.outcomes[..], [Some(Outcome::ConditionFailed(_)), Some(Outcome::Unchanged)]),
+        "{:?}",
+        plan.outcomes
+    );
 }
 
 /// It would rest on the key that the group changes as of the commit, and on the other as of the snapshot.
 #[test]
 fn what_rests_on_the_group_and_on_the_snapshot_is_left_for_the_next() {
     let fails = |name: &str| Item { condition: Some(Condition::Absent), ..put(name) };
-    let batches = [batch(vec![put("a")]), batch(vec![fails("a"), fails("b")]), batch(vec![fails("a")])];
+    let batches =
+        [batch(vec![put("a")]), batch(vec![fails("a"), fails("b")]), batch(vec![fails("a")])];
     let plan = Plan::new(batches.iter(), &snapshot(&[("b", stored(7, None))], 3));
-    assert!(matches!(&plan.outcomes[..], [Some(Outcome::Applied(_)), None, Some(Outcome::ConditionFailed(_))]), "{:?}", plan.outcomes);
+    assert!(
+        matches!(
+            &plan.outcomes[..],
+            [Some(Outcome::Applied(_)), None, Some(Outcome::ConditionFailed(_))]
+        ),
+        "{:?}",
+        plan.outcomes
+    );
     assert_eq!(written(&plan).len(), 1);
 }
 
@@ -100,11 +129,18 @@ fn a_refusal_that_rests_on_a_key_that_just_expired_writes_its_tombstone() {
 fn what_is_taken_for_live_sets_a_deadline() {
     let soon = NOW.plus_seconds(1);
     let batches = [batch(vec![put("a"), put("b")])];
-    let plan = Plan::new(batches.iter(), &snapshot(&[("a", stored(7, Some(soon.plus_seconds(1)))), ("b", stored(8, Some(soon)))], 1));
+    let plan = Plan::new(
+        batches.iter(),
+        &snapshot(&[("a", stored(7, Some(soon.plus_seconds(1)))), ("b", stored(8, Some(soon)))], 1),
+    );
     assert_eq!(plan.deadline, Some(soon));
     // The expiry of what the group itself writes is no matter.
     let ttl = Ttl::from_seconds(1).ok();
-    let fresh = Item { key: key("c"), mutation: Mutation::Put { value: Value::default(), ttl }, condition: None };
+    let fresh = Item {
+        key: key("c"),
+        mutation: Mutation::Put { value: Value::default(), ttl },
+        condition: None,
+    };
     let batches = [batch(vec![fresh])];
     assert_eq!(Plan::new(batches.iter(), &snapshot(&[], 1)).deadline, None);
 }

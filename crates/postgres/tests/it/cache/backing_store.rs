@@ -13,10 +13,13 @@ use async_trait::async_trait;
 use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
-    Agreement, BackingStore, Capabilities, Checkpoint, Clock, Cover, FIRST_EPOCH, Fence, FenceNode, Held, ManualClock, NodeId, Status,
-    Store, StoreError, Turn,
+    Agreement, BackingStore, Capabilities, Checkpoint, Clock, Cover, FIRST_EPOCH, Fence, FenceNode,
+    Held, ManualClock, NodeId, Status, Store, StoreError, Turn,
 };
-use kvstore_types::{Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, WriteBatch};
+use kvstore_types::{
+    Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
+    Revision, WriteBatch,
+};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -44,7 +47,12 @@ impl MemoryBackingStore {
     pub(crate) fn new() -> Arc<Self> {
         let clock = Arc::new(ManualClock::at(START));
         let store = open_memory(clock.clone(), None).expect("a thread for the committer");
-        let fence = FenceRecord { epoch: FIRST_EPOCH, open: false, instance: String::new(), nodes: BTreeMap::new() };
+        let fence = FenceRecord {
+            epoch: FIRST_EPOCH,
+            open: false,
+            instance: String::new(),
+            nodes: BTreeMap::new(),
+        };
         Arc::new(Self {
             clock,
             store,
@@ -130,14 +138,22 @@ impl BackingStore for MemoryBackingStore {
     }
 
     /// A caller that goes away takes the write along: what becomes of it is never known.
-    async fn write_under(&self, batch: Arc<WriteBatch>, cover: Box<dyn Cover>) -> Result<Outcome, StoreError> {
+    async fn write_under(
+        &self,
+        batch: Arc<WriteBatch>,
+        cover: Box<dyn Cover>,
+    ) -> Result<Outcome, StoreError> {
         cover.begin();
         let written = self.write(batch).await;
         cover.conclude(&written);
         written
     }
 
-    async fn restore_under(&self, batch: Arc<RestoreBatch>, cover: Box<dyn Cover>) -> Result<RestoreOutcome, StoreError> {
+    async fn restore_under(
+        &self,
+        batch: Arc<RestoreBatch>,
+        cover: Box<dyn Cover>,
+    ) -> Result<RestoreOutcome, StoreError> {
         cover.begin();
         let restored = self.restore(batch).await;
         cover.conclude(&restored);
@@ -147,18 +163,31 @@ impl BackingStore for MemoryBackingStore {
 
 #[async_trait]
 impl Store for MemoryBackingStore {
-    async fn read(&self, key: &Key, projection: Projection, consistency: Consistency) -> Result<Option<Entry>, StoreError> {
+    async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> Result<Option<Entry>, StoreError> {
         self.reads.fetch_add(1, Ordering::SeqCst);
         let answer = self.store.read(key, projection, consistency).await;
         passes(&self.reads_wait).await;
         answer
     }
 
-    async fn read_many(&self, keys: &[Key], consistency: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    async fn read_many(
+        &self,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
         self.store.read_many(keys, consistency).await
     }
 
-    async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError> {
+    async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Held<Page>, StoreError> {
         self.store.read_range(scan, consistency).await
     }
 

@@ -22,7 +22,11 @@ pub(crate) struct CachedMemory {
 
 impl CachedMemory {
     pub(crate) fn fixture() -> Arc<dyn Fixture> {
-        Arc::new(Self { backing_store: MemoryBackingStore::new(), redis: OfOneCase::get(), node: tokio::sync::Mutex::default() })
+        Arc::new(Self {
+            backing_store: MemoryBackingStore::new(),
+            redis: OfOneCase::get(),
+            node: tokio::sync::Mutex::default(),
+        })
     }
 }
 

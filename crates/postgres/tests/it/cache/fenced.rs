@@ -15,7 +15,8 @@ use super::{
 
 async fn two_nodes(redis: &Redis) -> (Arc<MemoryBackingStore>, Node, Node) {
     let backing_store = MemoryBackingStore::new();
-    let (one, other) = (Node::start(&backing_store, &redis.url()), Node::start(&backing_store, &redis.url()));
+    let (one, other) =
+        (Node::start(&backing_store, &redis.url()), Node::start(&backing_store, &redis.url()));
     one.becomes("on").await;
     other.becomes("on").await;
     (backing_store, one, other)
@@ -29,7 +30,12 @@ async fn a_hit_asks_the_authority_nothing() {
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
     let reads = backing_store.reads();
     assert_eq!(node.value("k").await.as_deref(), Some("v"));
-    let header = node.store.read(&key("k"), Projection::Header, Consistency::Linearizable).await.expect("a read").expect("an entry");
+    let header = node
+        .store
+        .read(&key("k"), Projection::Header, Consistency::Linearizable)
+        .await
+        .expect("a read")
+        .expect("an entry");
     assert_eq!((header.value, header.header.value_len), (None, 1), "a header from the cache");
     assert_eq!(backing_store.reads(), reads, "questions to the backing store at two hits");
 }
@@ -62,7 +68,11 @@ async fn a_fill_that_a_write_overtook_is_refused() {
     eventually("the reader has its answer", async || backing_store.reads() > reads).await;
     one.put("k", "new").await;
     backing_store.reads_wait.send_replace(false);
-    assert_eq!(reader.await.expect("a reader").as_deref(), Some("old"), "it began before the write");
+    assert_eq!(
+        reader.await.expect("a reader").as_deref(),
+        Some("old"),
+        "it began before the write"
+    );
     assert_eq!(other.value("k").await.as_deref(), Some("new"));
     assert_eq!(other.warm(&backing_store, "k").await.as_deref(), Some("new"));
 }
@@ -78,7 +88,8 @@ async fn nothing_is_filled_in_while_a_write_is_under_way() {
         let one = one.clone();
         async move { one.put("k", "new").await }
     });
-    eventually("the mark stands", async || ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 1).await;
+    eventually("the mark stands", async || ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 1)
+        .await;
     for _ in 0..20 {
         assert_eq!(other.value("k").await.as_deref(), Some("old"));
     }
@@ -99,7 +110,10 @@ async fn a_write_that_was_abandoned_keeps_its_key_from_being_cached() {
         let one = one.clone();
         async move { one.put("k", "new").await }
     });
-    eventually("the write has begun under its mark", async || backing_store.writes_wait.receiver_count() == 1).await;
+    eventually("the write has begun under its mark", async || {
+        backing_store.writes_wait.receiver_count() == 1
+    })
+    .await;
     assert_eq!(ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await, 1);
     writer.abort();
     assert!(writer.await.expect_err("it was aborted").is_cancelled());
@@ -107,7 +121,11 @@ async fn a_write_that_was_abandoned_keeps_its_key_from_being_cached() {
     for _ in 0..20 {
         other.value("k").await;
     }
-    assert_eq!(ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await, 1, "nobody knows what became of the write");
+    assert_eq!(
+        ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await,
+        1,
+        "nobody knows what became of the write"
+    );
     assert_eq!(ask::<u8>(&redis, &["EXISTS", "kv:k"]).await, 0, "so nothing is cached");
     one.put("other", "v").await;
     assert_eq!(other.warm(&backing_store, "other").await.as_deref(), Some("v"), "other keys are");
@@ -120,7 +138,8 @@ async fn a_refused_write_evicts() {
     one.put("k", "v").await;
     one.warm(&backing_store, "k").await;
     one.write(only_if_absent(item("k", "w"))).await.expect("an outcome");
-    eventually("nothing is cached", async || ask::<u8>(&redis, &["EXISTS", "kv:k"]).await == 0).await;
+    eventually("nothing is cached", async || ask::<u8>(&redis, &["EXISTS", "kv:k"]).await == 0)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,7 +147,8 @@ async fn an_entry_that_may_have_expired_is_asked_for() {
     let backing_store = MemoryBackingStore::new();
     let redis = start(&[]);
     let margin = Duration::from_secs(30);
-    let node = Node::with(&backing_store, &redis.url(), CacheTimes { clock_margin: margin, ..times() });
+    let node =
+        Node::with(&backing_store, &redis.url(), CacheTimes { clock_margin: margin, ..times() });
     node.becomes("on").await;
     node.write(item_for("k", "v", 3_600)).await.expect("a put");
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"), "an hour is far off");
@@ -152,7 +172,10 @@ async fn an_entry_leaves_the_cache_when_it_ends() {
     node.write(item_for("k", "v", 3)).await.expect("a put");
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
     // The clock of this test stands: it is Redis that counts.
-    eventually("Redis has forgotten it", async || ask::<u8>(&redis, &["EXISTS", "kv:k"]).await == 0).await;
+    eventually("Redis has forgotten it", async || {
+        ask::<u8>(&redis, &["EXISTS", "kv:k"]).await == 0
+    })
+    .await;
 }
 
 /// Puts, and checks that the other node sees it, while Redis is broken in some way.
@@ -268,7 +291,11 @@ async fn redis_out_of_memory() {
     ask::<()>(&redis, &["CONFIG", "SET", "maxmemory", "1"]).await;
     let stalled = work(&one, &other, 20, "without memory").await;
     assert!(stalled < STALL, "the longest stall was {stalled:?}");
-    assert_eq!((one.state(), other.state()), ("on", "on"), "marks need no memory that is not there");
+    assert_eq!(
+        (one.state(), other.state()),
+        ("on", "on"),
+        "marks need no memory that is not there"
+    );
     let reads = backing_store.reads();
     assert_eq!(other.value("cached").await.as_deref(), Some("v"));
     assert_eq!(backing_store.reads(), reads, "what is cached is answered");
@@ -307,7 +334,8 @@ async fn a_node_that_shuts_down_leaves_the_fence() {
 async fn a_node_that_ended_without_a_farewell_is_removed() {
     let backing_store = MemoryBackingStore::new();
     let redis = start(&[]);
-    let impatient = CacheTimes { lapse: Duration::from_secs(1), removal: Duration::from_secs(2), ..times() };
+    let impatient =
+        CacheTimes { lapse: Duration::from_secs(1), removal: Duration::from_secs(2), ..times() };
     let one = Node::with(&backing_store, &redis.url(), impatient);
     one.becomes("on").await;
     let other = Node::with(&backing_store, &redis.url(), impatient);

@@ -5,7 +5,9 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kvstore_postgres::{CacheConfig, CacheTimes, open_cached};
 use kvstore_storage::{Store, StoreError};
-use kvstore_types::{Condition, Consistency, Entry, Item, Key, Mutation, Outcome, Projection, Ttl, WriteBatch};
+use kvstore_types::{
+    Condition, Consistency, Entry, Item, Key, Mutation, Outcome, Projection, Ttl, WriteBatch,
+};
 
 use super::backing_store::MemoryBackingStore;
 
@@ -33,7 +35,11 @@ impl Node {
         Self::with(backing_store, url, times())
     }
 
-    pub(crate) fn with(backing_store: &Arc<MemoryBackingStore>, url: &str, times: CacheTimes) -> Self {
+    pub(crate) fn with(
+        backing_store: &Arc<MemoryBackingStore>,
+        url: &str,
+        times: CacheTimes,
+    ) -> Self {
         let config = CacheConfig { times, ..CacheConfig::new(url) };
         Self { store: open_cached(backing_store.clone(), &config).expect("a URL that can be used") }
     }
@@ -57,21 +63,34 @@ impl Node {
                 poll.tick().await;
             }
         });
-        assert!(waited.await.is_ok(), "the cache is {}, not {state}, after {DEADLINE:?}", self.state());
+        assert!(
+            waited.await.is_ok(),
+            "the cache is {}, not {state}, after {DEADLINE:?}",
+            self.state()
+        );
     }
 
     pub(crate) async fn get(&self, text: &str) -> Option<Entry> {
-        self.store.read(&key(text), Projection::Full, Consistency::Linearizable).await.expect("a read")
+        self.store
+            .read(&key(text), Projection::Full, Consistency::Linearizable)
+            .await
+            .expect("a read")
     }
 
     /// `None` where the read failed.
     pub(crate) async fn try_value(&self, text: &str) -> Option<Option<String>> {
-        let read = self.store.read(&key(text), Projection::Full, Consistency::Linearizable).await.ok()?;
-        Some(read.and_then(|entry| entry.value).map(|value| String::from_utf8_lossy(&value).into_owned()))
+        let read =
+            self.store.read(&key(text), Projection::Full, Consistency::Linearizable).await.ok()?;
+        Some(
+            read.and_then(|entry| entry.value)
+                .map(|value| String::from_utf8_lossy(&value).into_owned()),
+        )
     }
 
     pub(crate) async fn value(&self, text: &str) -> Option<String> {
-        self.get(text).await.map(|entry| String::from_utf8(entry.value.expect("a value").to_vec()).expect("text"))
+        self.get(text)
+            .await
+            .map(|entry| String::from_utf8(entry.value.expect("a value").to_vec()).expect("text"))
     }
 
     pub(crate) async fn put(&self, text: &str, value: &str) -> Outcome {
@@ -83,7 +102,11 @@ impl Node {
     }
 
     /// Reads until a read is answered without the backing store.
-    pub(crate) async fn warm(&self, backing_store: &MemoryBackingStore, text: &str) -> Option<String> {
+    pub(crate) async fn warm(
+        &self,
+        backing_store: &MemoryBackingStore,
+        text: &str,
+    ) -> Option<String> {
         let mut value = None;
         eventually("the cache answers", async || {
             let before = backing_store.reads();
@@ -111,12 +134,23 @@ pub(crate) fn key(text: &str) -> Key {
 }
 
 pub(crate) fn item(text: &str, value: &str) -> Item {
-    Item { key: key(text), mutation: Mutation::Put { value: Bytes::copy_from_slice(value.as_bytes()).into(), ttl: None }, condition: None }
+    Item {
+        key: key(text),
+        mutation: Mutation::Put {
+            value: Bytes::copy_from_slice(value.as_bytes()).into(),
+            ttl: None,
+        },
+        condition: None,
+    }
 }
 
 pub(crate) fn item_for(text: &str, value: &str, seconds: u64) -> Item {
     let ttl = Some(Ttl::from_seconds(seconds).expect("a time to live"));
-    Item { key: key(text), mutation: Mutation::Put { value: Bytes::copy_from_slice(value.as_bytes()).into(), ttl }, condition: None }
+    Item {
+        key: key(text),
+        mutation: Mutation::Put { value: Bytes::copy_from_slice(value.as_bytes()).into(), ttl },
+        condition: None,
+    }
 }
 
 pub(crate) fn only_if_absent(item: Item) -> Item {

@@ -31,8 +31,10 @@ async fn node(url: &str, redis: &Redis) -> Node {
 
 /// The same, with Redis behind this port.
 async fn node_by(url: &str, redis: u16) -> Node {
-    let backing_store = open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
-    let config = CacheConfig { times: times(), ..CacheConfig::new(format!("redis://127.0.0.1:{redis}")) };
+    let backing_store =
+        open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
+    let config =
+        CacheConfig { times: times(), ..CacheConfig::new(format!("redis://127.0.0.1:{redis}")) };
     let node = Node { store: open_cached(backing_store, &config).expect("a URL that can be used") };
     node.becomes("on").await;
     node
@@ -40,15 +42,21 @@ async fn node_by(url: &str, redis: u16) -> Node {
 
 /// A node that has no Redis.
 async fn plain_node(url: &str) -> Node {
-    let backing_store = open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
+    let backing_store =
+        open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
     Node { store: open_cached(backing_store, &CacheConfig::none()).expect("no URL") }
 }
 
 /// A cluster of its own, reached through a link that can lead to another one.
 async fn linked() -> (Arc<Postgres>, Proxy, String) {
-    let postgres = Arc::new(blocking(|| Postgres::start(PostgresOptions::default()).expect("a cluster")).await);
+    let postgres = Arc::new(
+        blocking(|| Postgres::start(PostgresOptions::default()).expect("a cluster")).await,
+    );
     let link = Proxy::start(postgres.port()).expect("a link");
-    let url = postgres.database().expect("a database").replace(&format!(":{}/", postgres.port()), &format!(":{}/", link.port()));
+    let url = postgres
+        .database()
+        .expect("a database")
+        .replace(&format!(":{}/", postgres.port()), &format!(":{}/", link.port()));
     (postgres, link, url)
 }
 
@@ -64,7 +72,10 @@ async fn copy(postgres: &Arc<Postgres>) -> Postgres {
 
 /// Writes until the database has taken it: it may have been restarted.
 async fn put(node: &Node, key: &str, value: &str) {
-    eventually("a write is applied", async || matches!(node.write(item(key, value)).await, Ok(Outcome::Applied(_)))).await;
+    eventually("a write is applied", async || {
+        matches!(node.write(item(key, value)).await, Ok(Outcome::Applied(_)))
+    })
+    .await;
 }
 
 /// Another session of the database.
@@ -102,14 +113,20 @@ fn a_put_whose_client_gave_up_leaves_no_mark_and_no_row_behind() {
             async move { one.write(item("k", "new")).await }
         });
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
-        eventually("the write waits for its row", async || count(&watcher, waiting).await > 0).await;
+        eventually("the write waits for its row", async || count(&watcher, waiting).await > 0)
+            .await;
         writer.abort();
         assert!(writer.await.expect_err("it was given up").is_cancelled());
         held.rollback().await.expect("the end of the lock");
-        eventually("its mark is gone", async || ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0).await;
+        eventually("its mark is gone", async || ask::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0)
+            .await;
         is_cached(&other, &redis, "k").await;
         one.store.shutdown().await.expect("a shutdown");
-        assert_eq!(count(&watcher, "SELECT count(*) FROM kv_fence_nodes").await, 1, "rows at the fence: the other node's");
+        assert_eq!(
+            count(&watcher, "SELECT count(*) FROM kv_fence_nodes").await,
+            1,
+            "rows at the fence: the other node's"
+        );
     });
 }
 
@@ -127,11 +144,17 @@ fn nodes_do_not_answer_with_writes_that_a_failover_lost() {
         link.lead_to(standby.port());
         for node in [&one, &other] {
             // What a lease vouched for before it vouches for until it ends.
-            eventually("the lost write is gone", async || node.try_value("k").await == Some(Some("kept".into()))).await;
+            eventually("the lost write is gone", async || {
+                node.try_value("k").await == Some(Some("kept".into()))
+            })
+            .await;
         }
         is_cached(&one, &redis, "k").await;
         for _ in 0..20 {
-            assert_eq!((one.value("k").await.as_deref(), other.value("k").await.as_deref()), (Some("kept"), Some("kept")));
+            assert_eq!(
+                (one.value("k").await.as_deref(), other.value("k").await.as_deref()),
+                (Some("kept"), Some("kept"))
+            );
         }
         put(&one, "k", "new").await;
         assert_eq!(other.value("k").await.as_deref(), Some("new"));
@@ -153,7 +176,10 @@ fn a_closing_that_a_failover_lost_is_made_again() {
         put(&cut_off, "k", "1").await;
         one.becomes("closed").await;
         link.lead_to(standby.port());
-        eventually("the new primary is seen", async || one.try_value("k").await == Some(Some("0".into()))).await;
+        eventually("the new primary is seen", async || {
+            one.try_value("k").await == Some(Some("0".into()))
+        })
+        .await;
         // There the fence is open.
         one.becomes("on").await;
         is_cached(&one, &redis, "k").await;
@@ -161,7 +187,11 @@ fn a_closing_that_a_failover_lost_is_made_again() {
             let value = round.to_string();
             put(&cut_off, "k", &value).await;
             for _ in 0..5 {
-                assert_eq!(one.value("k").await.as_deref(), Some(&*value), "right after the write, and from the cache");
+                assert_eq!(
+                    one.value("k").await.as_deref(),
+                    Some(&*value),
+                    "right after the write, and from the cache"
+                );
             }
         }
     });
@@ -182,17 +212,36 @@ fn a_copy_of_the_database_does_not_answer_with_the_values_of_the_original() {
         node_before.put("k", "old").await;
         node_before.store.shutdown().await.expect("a shutdown");
         drop(node_before);
-        let sessions = format!("SELECT count(*) FROM pg_stat_activity WHERE datname = '{original}'");
-        eventually("its connections are closed", async || postgres.sql("postgres", &sessions).expect("an answer") == "0").await;
+        let sessions =
+            format!("SELECT count(*) FROM pg_stat_activity WHERE datname = '{original}'");
+        eventually("its connections are closed", async || {
+            postgres.sql("postgres", &sessions).expect("an answer") == "0"
+        })
+        .await;
         let (dumped, cloned) = (postgres.database().expect("a database"), postgres.url("cloned"));
         let dump = tempfile::NamedTempFile::new().expect("a file");
-        succeeds(postgres.tool("pg_dump").expect("pg_dump").arg("-f").arg(dump.path()).arg(&original));
-        succeeds(postgres.tool("psql").expect("psql").args(["-q", "-v", "ON_ERROR_STOP=1", "-f"]).arg(dump.path()).arg(&dumped));
-        postgres.sql("postgres", &format!("CREATE DATABASE cloned TEMPLATE {original}")).expect("a clone");
+        succeeds(
+            postgres.tool("pg_dump").expect("pg_dump").arg("-f").arg(dump.path()).arg(&original),
+        );
+        succeeds(
+            postgres
+                .tool("psql")
+                .expect("psql")
+                .args(["-q", "-v", "ON_ERROR_STOP=1", "-f"])
+                .arg(dump.path())
+                .arg(&dumped),
+        );
+        postgres
+            .sql("postgres", &format!("CREATE DATABASE cloned TEMPLATE {original}"))
+            .expect("a clone");
         let files = copy(&postgres).await;
         let production = node(&url, &redis).await;
         production.put("k", "new").await;
-        for (way, url) in [("a dump", dumped), ("a clone within the server", cloned), ("a copy of the files", files.url(&original))] {
+        for (way, url) in [
+            ("a dump", dumped),
+            ("a clone within the server", cloned),
+            ("a copy of the files", files.url(&original)),
+        ] {
             is_cached(&production, &redis, "k").await;
             let staging = node(&url, &redis).await;
             for _ in 0..20 {
@@ -232,13 +281,17 @@ fn a_cache_stays_closed_beside_a_node_without_redis_that_was_first() {
         let Deployment { _postgres, url, redis } = bed().await;
         let plain = plain_node(&url).await;
         put(&plain, "k", "old").await;
-        let backing_store = open_postgres(PostgresConfig::from_url(&url).expect("a URL")).await.expect("a store");
+        let backing_store =
+            open_postgres(PostgresConfig::from_url(&url).expect("a URL")).await.expect("a store");
         let config = CacheConfig { times: times(), ..CacheConfig::new(redis.url()) };
-        let cached = Node { store: open_cached(backing_store, &config).expect("a URL that can be used") };
+        let cached =
+            Node { store: open_cached(backing_store, &config).expect("a URL that can be used") };
         cached.becomes("closed").await;
         let agreed = session(&url).await;
         eventually("it agrees, and the other does not", async || {
-            count(&agreed, "SELECT count(*) FROM kv_fence_nodes WHERE agreed_epoch IS NOT NULL").await == 1
+            count(&agreed, "SELECT count(*) FROM kv_fence_nodes WHERE agreed_epoch IS NOT NULL")
+                .await
+                == 1
         })
         .await;
         for number in 0..20 {

@@ -28,7 +28,9 @@ pub(crate) struct OfOneCase(Arc<Redis>);
 impl OfOneCase {
     pub(crate) fn get() -> Self {
         let Some(left) = left().pop() else { return Self(Arc::new(start(&[]))) };
-        let mut connection = redis::Client::open(left.url()).and_then(|client| client.get_connection()).expect("a connection to Redis");
+        let mut connection = redis::Client::open(left.url())
+            .and_then(|client| client.get_connection())
+            .expect("a connection to Redis");
         redis::cmd("FLUSHALL").exec(&mut connection).expect("an empty Redis");
         Self(left)
     }

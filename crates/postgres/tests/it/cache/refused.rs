@@ -27,7 +27,8 @@ async fn serves_without(url: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_port_that_nobody_listens_on() {
-    serves_without(&format!("redis://127.0.0.1:{}", kvstore_testkit::free_port().expect("a port"))).await;
+    serves_without(&format!("redis://127.0.0.1:{}", kvstore_testkit::free_port().expect("a port")))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,7 +45,8 @@ async fn a_redis_with_another_password() {
 async fn a_redis_in_cluster_mode() {
     // By itself it takes the port 10,000 above its own, which an outgoing connection may have.
     let cluster_port = kvstore_testkit::free_port().expect("a port").to_string();
-    serves_without(&start(&["--cluster-enabled", "yes", "--cluster-port", &cluster_port]).url()).await;
+    serves_without(&start(&["--cluster-enabled", "yes", "--cluster-port", &cluster_port]).url())
+        .await;
 }
 
 /// What docs/operations/postgres.md lists is enough. A user who may use fewer keys is found out before the first write.
@@ -52,7 +54,10 @@ async fn a_redis_in_cluster_mode() {
 async fn a_redis_user_with_the_rights_that_are_listed_and_with_fewer() {
     let redis = start(&[]);
     let page = include_str!("../../../../../docs/operations/postgres.md");
-    let listed = page.lines().find_map(|line| line.strip_prefix("ACL SETUSER kvstore ")).expect("the user's line");
+    let listed = page
+        .lines()
+        .find_map(|line| line.strip_prefix("ACL SETUSER kvstore "))
+        .expect("the user's line");
     for (name, rights) in [("whole", listed.to_owned()), ("fewer", listed.replace("~kvm:* ", ""))] {
         assert_eq!(name == "whole", rights == listed, "the line names the keys of marks");
         let words: Vec<_> = ["ACL", "SETUSER", name].into_iter().chain(rights.split(' ')).collect();
@@ -92,9 +97,13 @@ async fn a_server_that_is_not_redis() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_url_that_can_not_be_used() {
-    for url in ["", "redis", "http://127.0.0.1", "redis://127.0.0.1/x", "rediss://127.0.0.1/#insecure"] {
+    for url in
+        ["", "redis", "http://127.0.0.1", "redis://127.0.0.1/x", "rediss://127.0.0.1/#insecure"]
+    {
         let refused = open_cached(MemoryBackingStore::new(), &CacheConfig::new(url)).err();
-        let Some(OpenError::Cache(reason)) = refused else { panic!("{url:?} was taken, or gave {refused:?}") };
+        let Some(OpenError::Cache(reason)) = refused else {
+            panic!("{url:?} was taken, or gave {refused:?}")
+        };
         assert!(!reason.is_empty());
     }
 }

@@ -29,7 +29,9 @@ async fn measure(url: &str) -> f64 {
             tokio::spawn(async move {
                 let mut reads = 0_usize;
                 while begun.elapsed() < TIME {
-                    node.get(&format!("k{}", (reader * 31 + reads) % KEYS)).await.expect("an entry");
+                    node.get(&format!("k{}", (reader * 31 + reads) % KEYS))
+                        .await
+                        .expect("an entry");
                     reads += 1;
                 }
                 reads
@@ -49,7 +51,23 @@ async fn cached_reads_a_second() {
     let redis = start(&[]);
     let port = redis.port().to_string();
     let benchmark = std::process::Command::new("redis-benchmark")
-        .args(["-p", &port, "-t", "get", "-n", "500000", "-c", "64", "-d", "200", "-r", "1000", "--threads", "1", "--csv"])
+        .args([
+            "-p",
+            &port,
+            "-t",
+            "get",
+            "-n",
+            "500000",
+            "-c",
+            "64",
+            "-d",
+            "200",
+            "-r",
+            "1000",
+            "--threads",
+            "1",
+            "--csv",
+        ])
         .output()
         .expect("redis-benchmark runs");
     let mut report = String::from_utf8_lossy(&benchmark.stdout).into_owned();

@@ -19,7 +19,11 @@ fn make(folder: &BackupFolder, seconds: u64, revision: u64) -> PathBuf {
     let manifest = Manifest::new("0.1.0", &folder.identity, Revision(revision), NOW, files);
     let new = folder.begin(NOW.plus_seconds(seconds)).expect("a directory that can be used");
     new.write(&manifest, 0, |_| Ok(&b"abc"[..]), &mut |_| Ok(())).expect("written");
-    assert_eq!(folder.whole().expect("read").iter().filter(|backup| backup.path == new.target).count(), 0, "it has no name yet");
+    assert_eq!(
+        folder.whole().expect("read").iter().filter(|backup| backup.path == new.target).count(),
+        0,
+        "it has no name yet"
+    );
     new.finish().expect("named")
 }
 
@@ -31,9 +35,17 @@ fn revisions(folder: &BackupFolder) -> Vec<u64> {
 fn a_name_tells_time_and_store_and_two_of_one_second_have_two_names() {
     let dir = TempDir::new().expect("a directory");
     let folder = folder(&dir);
-    let names = [make(&folder, 0, 1), make(&folder, 0, 1)].map(|path| path.file_name().map(|name| name.to_string_lossy().into_owned()));
-    assert_eq!(names, ["kvstore-20261222T044546Z-0a35aadf", "kvstore-20261222T044547Z-0a35aadf"].map(|name| Some(name.to_owned())));
-    assert_eq!(folder.whole().expect("read").iter().map(|backup| backup.begun).max(), Some(NOW.plus_seconds(1)));
+    let names = [make(&folder, 0, 1), make(&folder, 0, 1)]
+        .map(|path| path.file_name().map(|name| name.to_string_lossy().into_owned()));
+    assert_eq!(
+        names,
+        ["kvstore-20261222T044546Z-0a35aadf", "kvstore-20261222T044547Z-0a35aadf"]
+            .map(|name| Some(name.to_owned()))
+    );
+    assert_eq!(
+        folder.whole().expect("read").iter().map(|backup| backup.begun).max(),
+        Some(NOW.plus_seconds(1))
+    );
     let other = BackupFolder::new(dir.path(), "ffffffffc2f28c489060b8088ed52b96");
     assert_eq!(other.whole().expect("read"), []);
 }
@@ -72,12 +84,17 @@ fn a_backup_that_has_lost_files_does_not_count_and_goes_with_those_of_its_time()
 fn what_a_stop_left_goes_at_the_next_backup_and_what_others_made_stays() {
     let dir = TempDir::new().expect("a directory");
     let folder = folder(&dir);
-    let names =
-        ["kvstore-20261222T044546Z-0a35aadf.partial", "kvstore-20261222T044546Z-ffffffff.partial", "kvstore-old-0a35aadf", "mine.partial"];
+    let names = [
+        "kvstore-20261222T044546Z-0a35aadf.partial",
+        "kvstore-20261222T044546Z-ffffffff.partial",
+        "kvstore-old-0a35aadf",
+        "mine.partial",
+    ];
     for name in names {
         fs::create_dir(dir.path().join(name)).expect("a directory");
     }
-    std::os::unix::fs::symlink("/nowhere", dir.path().join("kvstore-20001222T044546Z-0a35aadf")).expect("a link");
+    std::os::unix::fs::symlink("/nowhere", dir.path().join("kvstore-20001222T044546Z-0a35aadf"))
+        .expect("a link");
     let newest = make(&folder, 0, 1);
     folder.remove_old(1, &newest).expect("read");
     let left = names.map(|name| dir.path().join(name).exists());
@@ -92,6 +109,8 @@ fn a_backup_ends_before_the_disk_is_full() {
     let folder = folder(&dir);
     let new = folder.begin(NOW).expect("begun");
     let manifest = Manifest::new("0.1.0", IDENTITY, Revision(1), NOW, Vec::new());
-    let refused = new.write(&manifest, u64::MAX, |_| Ok(io::empty()), &mut |_| Ok(())).expect_err("there is no such disk");
+    let refused = new
+        .write(&manifest, u64::MAX, |_| Ok(io::empty()), &mut |_| Ok(()))
+        .expect_err("there is no such disk");
     assert!(refused.to_string().contains("stay free"), "{refused}");
 }

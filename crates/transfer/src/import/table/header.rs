@@ -39,7 +39,11 @@ impl Header {
             let line = beginning.get(bytes_before..)?;
             let readings = readings(line, delimiter).filter_map(|(delimiter, names)| {
                 let (kind, key) = kind_of(&names, key)?;
-                let blanks = if cells(line, delimiter, Blanks::Text).as_ref() == Some(&names) { Blanks::Text } else { Blanks::Padding };
+                let blanks = if cells(line, delimiter, Blanks::Text).as_ref() == Some(&names) {
+                    Blanks::Text
+                } else {
+                    Blanks::Padding
+                };
                 Some(Self { bytes_before, rows_before, delimiter, blanks, names, kind, key })
             });
             readings.rev().max_by_key(|header| header.names.len())
@@ -47,20 +51,28 @@ impl Header {
     }
 
     /// Why a text has no header, if it looks like a table.
-    pub(crate) fn refuse(beginning: &[u8], key: Option<&str>, delimiter: Option<u8>) -> anyhow::Result<()> {
+    pub(crate) fn refuse(
+        beginning: &[u8],
+        key: Option<&str>,
+        delimiter: Option<u8>,
+    ) -> anyhow::Result<()> {
         let lines = line_starts(beginning).filter_map(|start| beginning.get(start..));
-        let readings: Vec<_> = lines.flat_map(|line| readings(line, delimiter)).map(|(_, names)| names).collect();
+        let readings: Vec<_> =
+            lines.flat_map(|line| readings(line, delimiter)).map(|(_, names)| names).collect();
         let widest = readings.into_iter().rev().max_by_key(|names| named(names).count());
         if str::from_utf8(beginning).is_err_and(|error| error.error_len().is_some()) {
             bail!("the input can't be read: {NOT_UTF_8}");
         }
         let Some(names) = widest else { return Ok(()) };
-        let listed = named(&names).take(10).map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ");
+        let listed =
+            named(&names).take(10).map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ");
         if let Some(key) = key {
             bail!("the table has no column {key:?}, but {listed}; name one of them with --key");
         }
         let missing = if position(&names, "key").is_some() { "value" } else { "key" };
-        bail!("the table has no column `{missing}`, but {listed}; to make a document of each row, name the column of the key with --key");
+        bail!(
+            "the table has no column `{missing}`, but {listed}; to make a document of each row, name the column of the key with --key"
+        );
     }
 
     /// Refuses a name that occurs twice: one of its cells would be lost.
@@ -94,7 +106,10 @@ fn kind_of(names: &[String], key: Option<&str>) -> Option<(TableKind, usize)> {
 
 fn position(names: &[String], wanted: &str) -> Option<usize> {
     let lower = wanted.to_lowercase();
-    names.iter().position(|name| name == wanted).or_else(|| names.iter().position(|name| name.to_lowercase() == lower))
+    names
+        .iter()
+        .position(|name| name == wanted)
+        .or_else(|| names.iter().position(|name| name.to_lowercase() == lower))
 }
 
 fn named(names: &[String]) -> impl Iterator<Item = &String> {
@@ -103,10 +118,15 @@ fn named(names: &[String]) -> impl Iterator<Item = &String> {
 
 /// The names that a line has under each delimiter that gives two at least.
 fn readings(line: &[u8], given: Option<u8>) -> impl DoubleEndedIterator<Item = (u8, Vec<String>)> {
-    given.map_or(DELIMITERS.to_vec(), |given| vec![given]).into_iter().filter_map(move |delimiter| {
-        let names: Vec<_> = cells(line, delimiter, Blanks::Padding)?.iter().map(|name| name.trim().to_owned()).collect();
-        (named(&names).count() >= 2).then_some((delimiter, names))
-    })
+    given.map_or(DELIMITERS.to_vec(), |given| vec![given]).into_iter().filter_map(
+        move |delimiter| {
+            let names: Vec<_> = cells(line, delimiter, Blanks::Padding)?
+                .iter()
+                .map(|name| name.trim().to_owned())
+                .collect();
+            (named(&names).count() >= 2).then_some((delimiter, names))
+        },
+    )
 }
 
 fn cells(mut line: &[u8], delimiter: u8, blanks: Blanks) -> Option<Vec<String>> {
@@ -114,7 +134,8 @@ fn cells(mut line: &[u8], delimiter: u8, blanks: Blanks) -> Option<Vec<String>> 
 }
 
 fn line_starts(beginning: &[u8]) -> impl Iterator<Item = usize> {
-    let ends = memchr::memchr2_iter(b'\r', b'\n', beginning).filter(|at| beginning.get(*at..at + 2) != Some(b"\r\n"));
+    let ends = memchr::memchr2_iter(b'\r', b'\n', beginning)
+        .filter(|at| beginning.get(*at..at + 2) != Some(b"\r\n"));
     let first = beginning.len() - without_mark(beginning).len();
     std::iter::once(first).chain(ends.map(|at| at + 1)).take(IMPORT_HEADER_LINES_MAX)
 }

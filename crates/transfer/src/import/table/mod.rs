@@ -30,7 +30,8 @@ pub(super) fn read(
     lines: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
-    let layout = Layout::new(header, args.prefix(), &args.numbers, args.dialect.decimal(header.delimiter))?;
+    let layout =
+        Layout::new(header, args.prefix(), &args.numbers, args.dialect.decimal(header.delimiter))?;
     io::copy(&mut reader.take(header.bytes_before as u64), &mut io::sink())?;
     let mut records = Records::new(reader, header.delimiter, header.blanks);
     records.next()?;
@@ -43,17 +44,30 @@ pub(super) fn read(
         let item = match records.next() {
             Ok(None) => return Ok(()),
             Ok(Some(Ok(cells))) if cells.iter().all(|cell| cell.trim().is_empty()) => None,
-            Ok(Some(Ok(cells))) if cells.iter().map(|cell| cell.trim_start_matches('\u{feff}').trim()).eq(&header.names) => {
+            Ok(Some(Ok(cells)))
+                if cells
+                    .iter()
+                    .map(|cell| cell.trim_start_matches('\u{feff}').trim())
+                    .eq(&header.names) =>
+            {
                 if !std::mem::replace(&mut has_repeated_header, true) {
-                    batcher.note(format!("row {} repeats the header; such rows are passed over", batcher.next_line()))?;
+                    batcher.note(format!(
+                        "row {} repeats the header; such rows are passed over",
+                        batcher.next_line()
+                    ))?;
                 }
                 None
             }
-            Ok(Some(record)) => Some(record.map_err(str::to_owned).and_then(|cells| layout.item(&cells))),
+            Ok(Some(record)) => {
+                Some(record.map_err(str::to_owned).and_then(|cells| layout.item(&cells)))
+            }
             Err(error) => {
                 // What came before is whole, and is stored.
                 batcher.flush()?;
-                return Err(anyhow!("row {}: the table can't be read: {error}", batcher.next_line()));
+                return Err(anyhow!(
+                    "row {}: the table can't be read: {error}",
+                    batcher.next_line()
+                ));
             }
         };
         let (given, loses) = match item {

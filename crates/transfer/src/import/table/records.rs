@@ -7,8 +7,7 @@ use std::io::{self, BufRead};
 use crate::limits::{IMPORT_CELLS_MAX, IMPORT_LINE_BYTES_MAX};
 
 /// What is said of text in another encoding.
-pub(super) const NOT_UTF_8: &str =
-    "it is not UTF-8, but probably in an encoding of Windows: save it as \"CSV UTF-8\", or convert it with iconv -f WINDOWS-1252 -t UTF-8";
+pub(super) const NOT_UTF_8: &str = "it is not UTF-8, but probably in an encoding of Windows: save it as \"CSV UTF-8\", or convert it with iconv -f WINDOWS-1252 -t UTF-8";
 
 /// The cells of a row, or why they are not known.
 pub(super) type Record = Result<Vec<String>, &'static str>;
@@ -64,13 +63,16 @@ impl<'r> Records<'r> {
             if part.is_empty() {
                 return Ok((bytes > 0).then(|| row.end(self.blanks)));
             }
-            let end = part.iter().position(|byte| row.ends_with(*byte, self.delimiter, self.blanks));
+            let end =
+                part.iter().position(|byte| row.ends_with(*byte, self.delimiter, self.blanks));
             self.is_after_cr = end.and_then(|at| part.get(at)) == Some(&b'\r');
             let taken = end.map_or(part.len(), |at| at + 1);
             self.reader.consume(taken);
             bytes += taken;
             if bytes > IMPORT_LINE_BYTES_MAX {
-                return Err(io::Error::other(format!("a row is longer than {IMPORT_LINE_BYTES_MAX} bytes; is a quote missing?")));
+                return Err(io::Error::other(format!(
+                    "a row is longer than {IMPORT_LINE_BYTES_MAX} bytes; is a quote missing?"
+                )));
             }
             if end.is_some() {
                 return Ok(Some(row.end(self.blanks)));
@@ -99,7 +101,9 @@ impl PartialRow {
             }
             _ if is_padding => self.position = Position::InPaddingAfterQuote,
             _ => {
-                self.fault = Some("text follows a closing quote; a cell with quotes needs quotes around it, and each of its own twice");
+                self.fault = Some(
+                    "text follows a closing quote; a cell with quotes needs quotes around it, and each of its own twice",
+                );
                 self.position = Position::InBareCell;
             }
         }

@@ -15,7 +15,14 @@ pub(super) struct Row<'a> {
 
 impl<'a> Row<'a> {
     pub(super) fn new(header: &'a Header, cells: &'a [String], guard: Option<usize>) -> Self {
-        Self { header, cells, guard: guard.and_then(|at| cells.get(at)).map(|cell| without_inner(cell)).unwrap_or_default() }
+        Self {
+            header,
+            cells,
+            guard: guard
+                .and_then(|at| cells.get(at))
+                .map(|cell| without_inner(cell))
+                .unwrap_or_default(),
+        }
     }
 
     /// A cell as it is written; empty where there is none.
@@ -30,7 +37,11 @@ impl<'a> Row<'a> {
             unguarded(cell)
         } else {
             let cell = if self.word(name) == Some("") { without_first(cell) } else { cell };
-            if self.word(&format!("{name}-inner")).is_some() { without_inner(cell) } else { cell.to_owned() }
+            if self.word(&format!("{name}-inner")).is_some() {
+                without_inner(cell)
+            } else {
+                cell.to_owned()
+            }
         };
         match self.word(&format!("{name}-length")).filter(|exported| exported.parse() != Ok(length(&text))) {
             Some(exported) => Err(self.header.fault(
@@ -47,7 +58,10 @@ impl<'a> Row<'a> {
     /// What follows a word of the guard after its colon, if the word is there.
     pub(super) fn word(&self, name: &str) -> Option<&str> {
         let words = self.guard.split('{').next().unwrap_or_default().split_whitespace();
-        words.map(|word| word.split_once(':').unwrap_or((word, ""))).find(|(word, _)| *word == name).map(|(_, rest)| rest)
+        words
+            .map(|word| word.split_once(':').unwrap_or((word, "")))
+            .find(|(word, _)| *word == name)
+            .map(|(_, rest)| rest)
     }
 
     /// The object of notes, if there is one.

@@ -33,7 +33,11 @@ pub(super) fn page(key: u64, entries: usize, body: &mut Vec<u8>, out: &mut Vec<u
 pub(super) fn batch(keys: &[u64], values: &Values, body: &mut Vec<u8>, out: &mut Vec<u8>) {
     body.extend_from_slice(br#"{"success":["#);
     for (number, key) in keys.iter().enumerate() {
-        body.extend_from_slice(if number == 0 { br#"{"request_put":"# } else { br#",{"request_put":"# });
+        body.extend_from_slice(if number == 0 {
+            br#"{"request_put":"#
+        } else {
+            br#",{"request_put":"#
+        });
         push_pair(*key, values.nth(number), body);
         body.push(b'}');
     }

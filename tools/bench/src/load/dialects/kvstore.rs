@@ -34,7 +34,13 @@ pub(super) fn page(key: u64, entries: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-pub(super) fn batch(keys: &[u64], values: &Values, answer: BatchAnswer, body: &mut Vec<u8>, out: &mut Vec<u8>) {
+pub(super) fn batch(
+    keys: &[u64],
+    values: &Values,
+    answer: BatchAnswer,
+    body: &mut Vec<u8>,
+    out: &mut Vec<u8>,
+) {
     body.extend_from_slice(br#"{"items":["#);
     for (number, key) in keys.iter().enumerate() {
         body.extend_from_slice(if number == 0 { br#"{"key":""# } else { br#",{"key":""# });

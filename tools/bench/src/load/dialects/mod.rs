@@ -61,7 +61,14 @@ impl Dialect {
         }
     }
 
-    pub(super) fn batch(self, keys: &[u64], values: &Values, answer: BatchAnswer, body: &mut Vec<u8>, out: &mut Vec<u8>) {
+    pub(super) fn batch(
+        self,
+        keys: &[u64],
+        values: &Values,
+        answer: BatchAnswer,
+        body: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+    ) {
         body.clear();
         match self {
             Self::Kvstore => kvstore::batch(keys, values, answer, body, out),
@@ -89,7 +96,10 @@ mod tests {
     /// Checks the headers of a request, and parses its body.
     fn body(request: &str) -> serde_json::Value {
         let (head, body) = request.split_once("\r\n\r\n").unwrap();
-        assert!(head.contains(&format!("Content-Length: {}", body.len())) && head.contains("Host: "), "{head}");
+        assert!(
+            head.contains(&format!("Content-Length: {}", body.len())) && head.contains("Host: "),
+            "{head}"
+        );
         serde_json::from_str(body).unwrap()
     }
 
@@ -118,12 +128,21 @@ mod tests {
     #[test]
     fn kvstore_is_asked_by_path_and_json() {
         assert!(
-            text(|out| Dialect::Kvstore.get(7, &mut Vec::new(), out)).starts_with("GET /kv-store/v1/kv/key:000000000007/ HTTP/1.1\r\n")
+            text(|out| Dialect::Kvstore.get(7, &mut Vec::new(), out))
+                .starts_with("GET /kv-store/v1/kv/key:000000000007/ HTTP/1.1\r\n")
         );
         let page = text(|out| Dialect::Kvstore.page(7, 100, &mut Vec::new(), out));
-        assert!(page.starts_with("GET /kv-store/v1/kv/?start=key:000000000007&limit=100 HTTP/1.1\r\n"), "{page}");
-        assert_eq!(body(&text(|out| Dialect::Kvstore.put(7, b"abc", &mut Vec::new(), out)))["value"], "abc");
-        let batch = text(|out| Dialect::Kvstore.batch(&[1, 2], &values(), BatchAnswer::Minimal, &mut Vec::new(), out));
+        assert!(
+            page.starts_with("GET /kv-store/v1/kv/?start=key:000000000007&limit=100 HTTP/1.1\r\n"),
+            "{page}"
+        );
+        assert_eq!(
+            body(&text(|out| Dialect::Kvstore.put(7, b"abc", &mut Vec::new(), out)))["value"],
+            "abc"
+        );
+        let batch = text(|out| {
+            Dialect::Kvstore.batch(&[1, 2], &values(), BatchAnswer::Minimal, &mut Vec::new(), out)
+        });
         assert!(batch.contains("Prefer: return=minimal\r\n"), "{batch}");
         assert_eq!(body(&batch)["items"][1]["key"], "key:000000000002");
         assert_eq!(body(&batch)["items"][1]["value"].as_str().unwrap().as_bytes(), values().nth(1));
@@ -134,19 +153,35 @@ mod tests {
         let get = text(|out| Dialect::Etcd.get(7, &mut Vec::new(), out));
         assert!(get.starts_with("POST /v3/kv/range HTTP/1.1\r\n"), "{get}");
         assert_eq!(body(&get)["key"], "a2V5OjAwMDAwMDAwMDAwNw==");
-        assert_eq!(body(&text(|out| Dialect::Etcd.put(7, b"abc", &mut Vec::new(), out)))["value"], "YWJj");
+        assert_eq!(
+            body(&text(|out| Dialect::Etcd.put(7, b"abc", &mut Vec::new(), out)))["value"],
+            "YWJj"
+        );
         let page = text(|out| Dialect::Etcd.page(7, 100, &mut Vec::new(), out));
-        assert_eq!((&body(&page)["limit"], &body(&page)["range_end"]), (&100.into(), &"AA==".into()));
-        let batch = text(|out| Dialect::Etcd.batch(&[1, 7], &values(), BatchAnswer::Entries, &mut Vec::new(), out));
+        assert_eq!(
+            (&body(&page)["limit"], &body(&page)["range_end"]),
+            (&100.into(), &"AA==".into())
+        );
+        let batch = text(|out| {
+            Dialect::Etcd.batch(&[1, 7], &values(), BatchAnswer::Entries, &mut Vec::new(), out)
+        });
         assert_eq!(body(&batch)["success"][1]["request_put"]["key"], "a2V5OjAwMDAwMDAwMDAwNw==");
     }
 
     #[test]
     fn redis_is_asked_in_its_protocol() {
-        assert_eq!(text(|out| Dialect::Redis.get(7, &mut Vec::new(), out)), "*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000007\r\n");
+        assert_eq!(
+            text(|out| Dialect::Redis.get(7, &mut Vec::new(), out)),
+            "*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000007\r\n"
+        );
         let put = text(|out| Dialect::Redis.put(7, b"abc", &mut Vec::new(), out));
         assert_eq!(put, "*3\r\n$3\r\nSET\r\n$16\r\nkey:000000000007\r\n$3\r\nabc\r\n");
-        let batch = text(|out| Dialect::Redis.batch(&[1, 2], &values(), BatchAnswer::Entries, &mut Vec::new(), out));
-        assert!(batch.starts_with("*5\r\n$4\r\nMSET\r\n$16\r\nkey:000000000001\r\n$7\r\n"), "{batch}");
+        let batch = text(|out| {
+            Dialect::Redis.batch(&[1, 2], &values(), BatchAnswer::Entries, &mut Vec::new(), out)
+        });
+        assert!(
+            batch.starts_with("*5\r\n$4\r\nMSET\r\n$16\r\nkey:000000000001\r\n$7\r\n"),
+            "{batch}"
+        );
     }
 }

@@ -20,8 +20,14 @@ pub(in crate::load) struct Values {
 
 impl Values {
     pub(in crate::load) fn new(text_bytes: usize, bytes: usize, random: &mut SmallRng) -> Self {
-        let letter = |random: &mut SmallRng| ALPHABET.get(random.random_range(0..ALPHABET.len())).copied().unwrap_or(b'A');
-        Self { text: (0..text_bytes.max(bytes * 2)).map(|_| letter(random)).collect(), bytes, at: 0 }
+        let letter = |random: &mut SmallRng| {
+            ALPHABET.get(random.random_range(0..ALPHABET.len())).copied().unwrap_or(b'A')
+        };
+        Self {
+            text: (0..text_bytes.max(bytes * 2)).map(|_| letter(random)).collect(),
+            bytes,
+            at: 0,
+        }
     }
 
     /// Chooses new values at random.

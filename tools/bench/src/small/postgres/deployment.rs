@@ -47,8 +47,18 @@ impl Deployment {
 
     /// pgbench with a script. It connects over TCP, as kvstore does.
     pub(super) fn pgbench(&self, script: &'static str) -> Pgbench {
-        let program = self.postgres.tool("pgbench").map_or_else(|_| "pgbench".into(), |tool: Command| tool.get_program().into());
-        Pgbench { program, port: self.postgres.port(), database: self.database.clone(), script, keys: keys(), work: self.work.clone() }
+        let program = self
+            .postgres
+            .tool("pgbench")
+            .map_or_else(|_| "pgbench".into(), |tool: Command| tool.get_program().into());
+        Pgbench {
+            program,
+            port: self.postgres.port(),
+            database: self.database.clone(),
+            script,
+            keys: keys(),
+            work: self.work.clone(),
+        }
     }
 
     /// Checks that the measured data is intact, and that the cache never returned a wrong entry.
@@ -74,9 +84,14 @@ impl Deployment {
 
 fn start_postgres() -> Result<Postgres> {
     let folder = std::env::temp_dir();
-    ensure!(!is_in_memory(&folder)?, "{} is in memory; let TMPDIR name a folder on a disk", folder.display());
+    ensure!(
+        !is_in_memory(&folder)?,
+        "{} is in memory; let TMPDIR name a folder on a disk",
+        folder.display()
+    );
     let settings = vec![("max_connections".into(), CONNECTIONS_MAX.into())];
-    let postgres = Postgres::start(PostgresOptions { syncing: Syncing::On, settings, certificate: None })?;
+    let postgres =
+        Postgres::start(PostgresOptions { syncing: Syncing::On, settings, certificate: None })?;
     for setting in ["fsync", "synchronous_commit", "full_page_writes"] {
         let value = postgres.sql("postgres", &format!("SHOW {setting}"))?;
         ensure!(value == "on", "PostgreSQL runs with {setting} = {value}");
@@ -88,7 +103,8 @@ fn start_postgres() -> Result<Postgres> {
 async fn node(bench: &Bench<'_>, postgres: &Postgres, cache: Option<&Redis>) -> Result<Kvstore> {
     let url = block_in_place(|| postgres.database())?;
     let name = url.rsplit('/').next().unwrap_or_default().to_owned();
-    let mut settings = vec![("KVSTORE_STORAGE", "postgres".to_owned()), ("KVSTORE_DATABASE_URL", url)];
+    let mut settings =
+        vec![("KVSTORE_STORAGE", "postgres".to_owned()), ("KVSTORE_DATABASE_URL", url)];
     settings.extend(cache.map(|cache| ("REDIS_URL", cache.url())));
     let server = servers::loaded(Setup { settings, ..bench.setup() }).await?;
     server.check_operations(keys(), VALUE_BYTES, PAGE_ENTRIES, BATCH_ITEMS).await?;
@@ -123,6 +139,7 @@ pub(super) async fn metric(server: &Kvstore, name: &str) -> Result<f64> {
 /// The cache hits, and all reads that could have been hits.
 pub(super) async fn hits(server: &Kvstore) -> Result<(f64, f64)> {
     let hits = metric(server, "kvstore_cache_hits_total").await?;
-    let others = metric(server, "kvstore_cache_misses_total").await? + metric(server, "kvstore_cache_bypassed_total").await?;
+    let others = metric(server, "kvstore_cache_misses_total").await?
+        + metric(server, "kvstore_cache_bypassed_total").await?;
     Ok((hits, hits + others))
 }

@@ -20,8 +20,13 @@ use crate::{
 };
 
 /// The targets of the group.
-pub(super) const TARGETS: &[Target] =
-    &[targets::POSTGRES_GET, targets::POSTGRES_CACHED_GET, targets::POSTGRES_PUT, targets::POSTGRES_BATCH, targets::POSTGRES_HOT_PUT];
+pub(super) const TARGETS: &[Target] = &[
+    targets::POSTGRES_GET,
+    targets::POSTGRES_CACHED_GET,
+    targets::POSTGRES_PUT,
+    targets::POSTGRES_BATCH,
+    targets::POSTGRES_HOT_PUT,
+];
 
 /// The number of connections for which the targets are set.
 const CONNECTIONS: usize = 64;
@@ -80,11 +85,20 @@ fn pgbench(load: &str, deployment: &Deployment, script: &'static str) -> Contend
 }
 
 /// Measures GET with a warm cache. Returns the hit rate as text for the report.
-async fn measure_cached(bench: &Bench<'_>, deployment: &Deployment, report: &mut Report) -> Result<String> {
+async fn measure_cached(
+    bench: &Bench<'_>,
+    deployment: &Deployment,
+    report: &mut Report,
+) -> Result<String> {
     progress!("{CACHED}: warming up the cache");
     let working_set = keys() / CACHED_ONE_IN;
     let fill = plan(Operation::Get, Keys::Cycle(working_set));
-    let load = Load { server: deployment.cached.server(), plan: fill, connections: CONNECTIONS, pace: Pace::Closed };
+    let load = Load {
+        server: deployment.cached.server(),
+        plan: fill,
+        connections: CONNECTIONS,
+        pace: Pace::Closed,
+    };
     let (mut filled, mut tries) = (0.0, 0);
     while filled < working_set as f64 * HITS_MIN && tries < 20 {
         load.run_for(bench.schedule.time).await?;
@@ -115,14 +129,28 @@ fn contenders(deployment: &Deployment) -> Vec<Vec<Contender>> {
         contenders
     };
     let random = Keys::Uniform(keys());
-    let page = plan(Operation::Page { entries: PAGE_ENTRIES }, Keys::Uniform(keys() - PAGE_ENTRIES as u64));
+    let page = plan(
+        Operation::Page { entries: PAGE_ENTRIES },
+        Keys::Uniform(keys() - PAGE_ENTRIES as u64),
+    );
     let batch = plan(Operation::Batch { items: BATCH_ITEMS, answer: BatchAnswer::Entries }, random);
-    let batches = Contender { peer: PLAIN, load: BATCH.to_owned(), unit: ITEMS, runner: Runner::Own(plain.1, batch) };
+    let batches = Contender {
+        peer: PLAIN,
+        load: BATCH.to_owned(),
+        unit: ITEMS,
+        runner: Runner::Own(plain.1, batch),
+    };
     let mix = |reads_percent| plan(Operation::Mix { reads_percent }, Keys::Zipfian(keys()));
     vec![
-        with(on_each(GET, plan(Operation::Get, random), &[plain]), pgbench(GET, deployment, SELECT)),
+        with(
+            on_each(GET, plan(Operation::Get, random), &[plain]),
+            pgbench(GET, deployment, SELECT),
+        ),
         with(on_each(PUT, plan(Operation::Put, random), &both), pgbench(PUT, deployment, UPSERT)),
-        with(on_each(HOT_PUT, plan(Operation::Put, Keys::One(HOT_KEY)), &[plain]), pgbench(HOT_PUT, deployment, UPSERT_HOT)),
+        with(
+            on_each(HOT_PUT, plan(Operation::Put, Keys::One(HOT_KEY)), &[plain]),
+            pgbench(HOT_PUT, deployment, UPSERT_HOT),
+        ),
         vec![batches, pgbench(BATCH, deployment, UPSERT)],
         with(on_each(PAGE, page, &[plain]), pgbench(PAGE, deployment, SELECT_PAGE)),
         on_each(MIX_HALF, mix(50), &both),

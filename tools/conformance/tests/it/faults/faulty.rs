@@ -14,8 +14,8 @@ use kvstore_conformance::{Fixture, START, Stop};
 use kvstore_embedded::open_memory;
 use kvstore_storage::{Budget, Checkpoint, Held, ManualClock, Reason, Status, Store, StoreError};
 use kvstore_types::{
-    Applied, Condition, Consistency, Entry, Header, Item, Key, Kind, Mutation, Outcome, Page, Projection, RangeQuery, RestoreBatch,
-    RestoreOutcome, Revision, WriteBatch,
+    Applied, Condition, Consistency, Entry, Header, Item, Key, Kind, Mutation, Outcome, Page,
+    Projection, RangeQuery, RestoreBatch, RestoreOutcome, Revision, WriteBatch,
 };
 use tokio::sync::Mutex;
 
@@ -145,7 +145,11 @@ impl Faulty {
         }
         match &mut entry.value {
             Some(value) if self.has(Fault::CutsLargeValues) => value.truncate(4096),
-            None if self.has(Fault::ForgetsTheLengthInHeaders) && projection == Projection::Header => entry.header.value_len = 0,
+            None if self.has(Fault::ForgetsTheLengthInHeaders)
+                && projection == Projection::Header =>
+            {
+                entry.header.value_len = 0
+            }
             _ => {}
         }
         entry
@@ -169,8 +173,13 @@ impl Faulty {
     async fn spoil_items(&self, items: &[Item]) -> Result<Vec<Item>, StoreError> {
         let mut spoilt = items.to_vec();
         for item in &mut spoilt {
-            let current = self.inner.read(&item.key, Projection::Header, Consistency::Linearizable).await?.map(|entry| entry.header);
-            if self.has(Fault::IgnoresConditions) || self.has(Fault::ChecksConditionsBeforeOrdering) {
+            let current = self
+                .inner
+                .read(&item.key, Projection::Header, Consistency::Linearizable)
+                .await?
+                .map(|entry| entry.header);
+            if self.has(Fault::IgnoresConditions) || self.has(Fault::ChecksConditionsBeforeOrdering)
+            {
                 item.condition = None;
             }
             // What callers hold is the version of the key: find the revision that it stands for, in whichever life.
@@ -182,7 +191,8 @@ impl Faulty {
             }
             if self.has(Fault::WritesWhatItChecks)
                 && item.mutation == Mutation::Check
-                && let Some(entry) = self.inner.read(&item.key, Projection::Full, Consistency::Linearizable).await?
+                && let Some(entry) =
+                    self.inner.read(&item.key, Projection::Full, Consistency::Linearizable).await?
             {
                 item.mutation = Mutation::Update { value: entry.value.unwrap_or_default().into() };
             }
@@ -204,8 +214,11 @@ impl Faulty {
 
     async fn condition_fails_now(&self, items: &[Item]) -> Result<bool, StoreError> {
         for item in items {
-            let current = self.inner.read(&item.key, Projection::Header, Consistency::Linearizable).await?;
-            let holds = item.condition.is_none_or(|condition| condition.holds(current.as_ref().map(|entry| &entry.header)));
+            let current =
+                self.inner.read(&item.key, Projection::Header, Consistency::Linearizable).await?;
+            let holds = item.condition.is_none_or(|condition| {
+                condition.holds(current.as_ref().map(|entry| &entry.header))
+            });
             if !holds {
                 return Ok(true);
             }
@@ -239,7 +252,8 @@ impl Faulty {
     }
 
     async fn write_spoilt(&self, batch: &Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        let _one_at_a_time = if self.has(Fault::ShowsHalfABatch) { Some(self.late.lock().await) } else { None };
+        let _one_at_a_time =
+            if self.has(Fault::ShowsHalfABatch) { Some(self.late.lock().await) } else { None };
         if self.has(Fault::ChecksConditionsBeforeOrdering) {
             if self.condition_fails_now(batch.items()).await? {
                 return self.inner.write(Arc::clone(batch)).await;
@@ -247,10 +261,19 @@ impl Faulty {
             tokio::task::yield_now().await;
         }
         let items = self.spoil_items(batch.items()).await?;
-        let idempotency = batch.idempotency().filter(|_| !self.has(Fault::IgnoresIdempotencyKeys)).map(|(key, _)| key.clone());
-        let spoilt = Arc::new(WriteBatch::new(items, idempotency).expect("as valid as the batch that it is made of"));
+        let idempotency = batch
+            .idempotency()
+            .filter(|_| !self.has(Fault::IgnoresIdempotencyKeys))
+            .map(|(key, _)| key.clone());
+        let spoilt = Arc::new(
+            WriteBatch::new(items, idempotency).expect("as valid as the batch that it is made of"),
+        );
         let apart = self.has(Fault::SplitsBatches) || self.has(Fault::ShowsHalfABatch);
-        let outcome = if apart && spoilt.items().len() > 1 { self.write_apart(&spoilt).await? } else { self.inner.write(spoilt).await? };
+        let outcome = if apart && spoilt.items().len() > 1 {
+            self.write_apart(&spoilt).await?
+        } else {
+            self.inner.write(spoilt).await?
+        };
         Ok(match outcome {
             Outcome::Applied(done) => Outcome::Applied(self.spoil_applied(done)),
             Outcome::ConditionFailed(mut failed) => {
@@ -279,16 +302,38 @@ impl Faulty {
 
     /// A put that is acknowledged with what it would have done, and not done.
     async fn drop_put(&self, batch: &WriteBatch) -> Result<Option<Outcome>, StoreError> {
-        let [Item { key, mutation: Mutation::Put { value, .. }, condition: None }] = batch.items() else { return Ok(None) };
-        if !self.has(Fault::DropsEveryThirdPut) || !self.writes.fetch_add(1, Ordering::SeqCst).is_multiple_of(3) {
+        let [Item { key, mutation: Mutation::Put { value, .. }, condition: None }] = batch.items()
+        else {
+            return Ok(None);
+        };
+        if !self.has(Fault::DropsEveryThirdPut)
+            || !self.writes.fetch_add(1, Ordering::SeqCst).is_multiple_of(3)
+        {
             return Ok(None);
         }
-        let Some(entry) = self.inner.read(key, Projection::Header, Consistency::Linearizable).await? else { return Ok(None) };
-        let (revision, stamp) = (self.inner.applied_revision().next(), entry.header.updated_at.next());
+        let Some(entry) =
+            self.inner.read(key, Projection::Header, Consistency::Linearizable).await?
+        else {
+            return Ok(None);
+        };
+        let (revision, stamp) =
+            (self.inner.applied_revision().next(), entry.header.updated_at.next());
         let version = entry.header.version + 1;
-        let header = Header { version, revision, updated_at: stamp, value_len: value.len() as u64, ..entry.header };
+        let header = Header {
+            version,
+            revision,
+            updated_at: stamp,
+            value_len: value.len() as u64,
+            ..entry.header
+        };
         let items = vec![kvstore_types::ItemOutcome { kind: Kind::Updated, header: Some(header) }];
-        Ok(Some(Outcome::Applied(Applied { revision, stamp, items, values: Vec::new(), replayed: false })))
+        Ok(Some(Outcome::Applied(Applied {
+            revision,
+            stamp,
+            items,
+            values: Vec::new(),
+            replayed: false,
+        })))
     }
 
     fn name_of(batch: &WriteBatch) -> Option<String> {
@@ -306,7 +351,8 @@ impl Faulty {
     async fn remember(&self, batch: &WriteBatch, outcome: &Outcome) {
         let applied = matches!(outcome, Outcome::Applied(_));
         if let Some(name) = Self::name_of(batch)
-            && ((self.has(Fault::RemembersFailures) && !applied) || (self.has(Fault::RemembersForEver) && applied))
+            && ((self.has(Fault::RemembersFailures) && !applied)
+                || (self.has(Fault::RemembersForEver) && applied))
         {
             self.remembered.lock().await.insert(name, outcome.clone());
         }
@@ -315,7 +361,9 @@ impl Faulty {
     fn spoil_page(&self, mut page: Page, scan: &RangeQuery) -> Page {
         match self.fault {
             Fault::OrdersByUtf16 => {
-                page.entries.sort_by(|a, b| a.key.as_str().encode_utf16().cmp(b.key.as_str().encode_utf16()));
+                page.entries.sort_by(|a, b| {
+                    a.key.as_str().encode_utf16().cmp(b.key.as_str().encode_utf16())
+                });
                 if scan.reverse {
                     page.entries.reverse();
                 }
@@ -327,9 +375,13 @@ impl Faulty {
             Fault::RepeatsTheCursor if page.next.is_some() && page.entries.len() > 1 => {
                 page.next = page.entries.iter().rev().nth(1).map(|entry| entry.key.clone());
             }
-            Fault::SkipsAfterTheCursor if scan.after.is_some() && !page.entries.is_empty() => drop(page.entries.remove(0)),
+            Fault::SkipsAfterTheCursor if scan.after.is_some() && !page.entries.is_empty() => {
+                drop(page.entries.remove(0))
+            }
             Fault::EndsAfterOnePage => page.next = None,
-            Fault::AlwaysHasANext => page.next = page.next.or_else(|| page.entries.last().map(|entry| entry.key.clone())),
+            Fault::AlwaysHasANext => {
+                page.next = page.next.or_else(|| page.entries.last().map(|entry| entry.key.clone()))
+            }
             _ => {}
         }
         page
@@ -338,15 +390,28 @@ impl Faulty {
 
 #[async_trait]
 impl Store for Faulty {
-    async fn read(&self, key: &Key, projection: Projection, consistency: Consistency) -> Result<Option<Entry>, StoreError> {
-        let entry = self.inner.read(key, projection, consistency).await?.map(|entry| self.spoil(entry, projection));
+    async fn read(
+        &self,
+        key: &Key,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> Result<Option<Entry>, StoreError> {
+        let entry = self
+            .inner
+            .read(key, projection, consistency)
+            .await?
+            .map(|entry| self.spoil(entry, projection));
         if self.has(Fault::ReadsFromAnOldCopy) && projection == Projection::Full {
             return Ok(self.old.lock().await.entry(key.clone()).or_insert(entry).clone());
         }
         Ok(entry)
     }
 
-    async fn read_many(&self, keys: &[Key], consistency: Consistency) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
+    async fn read_many(
+        &self,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<Held<Vec<Option<Entry>>>, StoreError> {
         if self.has(Fault::ReadsManyOneByOne) {
             let mut found = Vec::new();
             for key in keys {
@@ -360,16 +425,27 @@ impl Store for Faulty {
             keys.sort();
         }
         let Held { value: found, share } = self.inner.read_many(&keys, consistency).await?;
-        let value = found.into_iter().map(|entry| entry.map(|entry| self.spoil(entry, Projection::Full))).collect();
+        let value = found
+            .into_iter()
+            .map(|entry| entry.map(|entry| self.spoil(entry, Projection::Full)))
+            .collect();
         Ok(Held { value, share })
     }
 
-    async fn read_range(&self, scan: &RangeQuery, consistency: Consistency) -> Result<Held<Page>, StoreError> {
+    async fn read_range(
+        &self,
+        scan: &RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Held<Page>, StoreError> {
         let Held { value: mut page, share } = self.inner.read_range(scan, consistency).await?;
         if self.has(Fault::JoinsPages)
             && let Some(next) = page.next.take()
         {
-            let more = self.inner.read_range(&RangeQuery { after: Some(next), ..scan.clone() }, consistency).await?.value;
+            let more = self
+                .inner
+                .read_range(&RangeQuery { after: Some(next), ..scan.clone() }, consistency)
+                .await?
+                .value;
             page.entries.extend(more.entries);
             page.next = more.next;
         }
@@ -381,7 +457,8 @@ impl Store for Faulty {
             }
             page.entries = entries;
         }
-        page.entries = page.entries.into_iter().map(|entry| self.spoil(entry, scan.projection)).collect();
+        page.entries =
+            page.entries.into_iter().map(|entry| self.spoil(entry, scan.projection)).collect();
         Ok(Held { value: self.spoil_page(page, scan), share })
     }
 
@@ -393,7 +470,9 @@ impl Store for Faulty {
             return Ok(outcome);
         }
         let outcome = match self.write_spoilt(&batch).await {
-            Err(error) if self.has(Fault::CallsRefusalsUnknown) => return Err(Reason::StoreFailed.outcome_unknown(error)),
+            Err(error) if self.has(Fault::CallsRefusalsUnknown) => {
+                return Err(Reason::StoreFailed.outcome_unknown(error));
+            }
             outcome => outcome?,
         };
         self.remember(&batch, &outcome).await;
@@ -411,7 +490,12 @@ impl Store for Faulty {
                 mutation: Mutation::Put { value: item.value.clone(), ttl: None },
                 condition: None,
             });
-            self.inner.write(Arc::new(WriteBatch::new(items.collect(), None).expect("as valid as the batch that it is made of"))).await?;
+            self.inner
+                .write(Arc::new(
+                    WriteBatch::new(items.collect(), None)
+                        .expect("as valid as the batch that it is made of"),
+                ))
+                .await?;
             return Ok(RestoreOutcome::Restored { applied: self.inner.applied_revision() });
         }
         self.inner.restore(batch).await

@@ -14,7 +14,8 @@ impl Fenced {
         }
         let first = State::first(0, 0);
         state.faults_left -= 1;
-        (state.value, state.fence, state.rows) = (first.value, Fence { server: 1, ..first.fence }, [Row::Missing; NODES]);
+        (state.value, state.fence, state.rows) =
+            (first.value, Fence { server: 1, ..first.fence }, [Row::Missing; NODES]);
         for node in &mut state.nodes {
             node.leased = false;
             if let Read::Asked { floor, .. } | Read::Answered { floor, .. } = &mut node.read {

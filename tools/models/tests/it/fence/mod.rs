@@ -68,13 +68,21 @@ const FLAWS: &[(Flaw, Beginning, Standby, usize, u8, u8)] = &[
     (Flaw::MarksElsewhereAtOnce, Beginning::OpenOrClosed, Standby::None, 1, 2, 1),
     (Flaw::CountsEntriesOfAnotherServer, Beginning::OpenOrClosed, Standby::Behind, 1, 2, 1),
     (Flaw::RemembersAnotherServer, Beginning::BesideAPlainNode, Standby::Behind, 1, 2, 1),
-    (Flaw::WritesUnderTheCoverOfAnotherServer, Beginning::BesideAPlainNode, Standby::Behind, 1, 2, 1),
+    (
+        Flaw::WritesUnderTheCoverOfAnotherServer,
+        Beginning::BesideAPlainNode,
+        Standby::Behind,
+        1,
+        2,
+        1,
+    ),
     (Flaw::WritesPastTheFence, Beginning::BesideAPlainNode, Standby::None, 1, 2, 0),
     (Flaw::WritesBeforeItJoins, Beginning::Open, Standby::Behind, 1, 2, 2),
 ];
 
 fn has_no_stale_read(begins: Beginning, standby: Standby, writes: usize, reads: u8, faults: u8) {
-    let (checked, report) = check(Fenced { flaw: Flaw::None, begins, standby, writes, reads, faults });
+    let (checked, report) =
+        check(Fenced { flaw: Flaw::None, begins, standby, writes, reads, faults });
     tell(&report);
     assert!(checked.is_done(), "the checker went through all states");
     checked.assert_properties();

@@ -83,7 +83,10 @@ impl Model for Fenced {
             return;
         }
         for node in 0..NODES {
-            actions.extend([Look, LeaseEnds, Agree, SendAgreement, Open, CloseForLink, Attach].map(|action| action(node)));
+            actions.extend(
+                [Look, LeaseEnds, Agree, SendAgreement, Open, CloseForLink, Attach]
+                    .map(|action| action(node)),
+            );
             actions.extend([Ask, Answer, Arrive, Token, Fetch, Fill].map(|action| action(node)));
             if state.faults_left > 0 {
                 actions.push(Divert(node));
@@ -91,7 +94,10 @@ impl Model for Fenced {
         }
         for write in 0..WRITES {
             actions.extend((0..NODES).map(|node| Begin(write, node)));
-            actions.extend([Mark, MarkFails, Close, WaitEnds, Commit, Unmark, MarkAgain].map(|action| action(write)));
+            actions.extend(
+                [Mark, MarkFails, Close, WaitEnds, Commit, Unmark, MarkAgain]
+                    .map(|action| action(write)),
+            );
             if state.faults_left > 0 {
                 actions.extend([LoseMarkReply(write), GiveUp(write)]);
             }
@@ -116,7 +122,10 @@ impl Model for Fenced {
             | Action::Unmark(_)
             | Action::MarkAgain(_)
             | Action::LoseMarkReply(_) => self.write(&mut state, action),
-            Action::Ask(node) | Action::Answer(node) | Action::Arrive(node) | Action::Token(node) => self.read(&mut state, action, node),
+            Action::Ask(node)
+            | Action::Answer(node)
+            | Action::Arrive(node)
+            | Action::Token(node) => self.read(&mut state, action, node),
             Action::Fetch(node) | Action::Fill(node) => self.fill(&mut state, action, node),
             Action::Flush | Action::Restart | Action::Divert(_) => break_redis(&mut state, action),
             Action::Failover => self.fail_over(&mut state),
@@ -132,12 +141,21 @@ impl Model for Fenced {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("no read is older than what was told before it began", |_, state: &State| !state.stale),
+            Property::always(
+                "no read is older than what was told before it began",
+                |_, state: &State| !state.stale,
+            ),
             Property::sometimes("the cache answers again after a fault", |_, state: &State| {
                 let payload = Some((state.fence.era(), state.value));
-                let counts =
-                    state.redis.iter().any(|redis| redis.data.instance == Some(state.fence.instance) && redis.data.payload == payload);
-                let answers = state.fence.open && state.fence.epoch > 2 && counts && state.value > 0 && state.faults_left == 0;
+                let counts = state.redis.iter().any(|redis| {
+                    redis.data.instance == Some(state.fence.instance)
+                        && redis.data.payload == payload
+                });
+                let answers = state.fence.open
+                    && state.fence.epoch > 2
+                    && counts
+                    && state.value > 0
+                    && state.faults_left == 0;
                 // Beside a node without Redis it never does.
                 answers || state.nodes.iter().any(|node| !node.has_redis)
             }),
@@ -155,13 +173,21 @@ impl Fenced {
                 let node = &state.nodes[at];
                 let instance = node.link.filter(|_| !node.seen.open && node.joined)?;
                 let agreement = Agreement { epoch: node.seen.epoch, instance };
-                let mut own = state.writes.iter().filter_map(|write| write.under_way()).filter(|(owner, _)| usize::from(*owner) == at);
+                let mut own = state
+                    .writes
+                    .iter()
+                    .filter_map(|write| write.under_way())
+                    .filter(|(owner, _)| usize::from(*owner) == at);
                 let all_there = own.all(|(_, cover)| cover == Some(instance));
-                if node.agreed == Some(agreement) || !(all_there || self.flaw == Flaw::AgreesWithBareWrites) {
+                if node.agreed == Some(agreement)
+                    || !(all_there || self.flaw == Flaw::AgreesWithBareWrites)
+                {
                     return None;
                 }
                 // It has agreed to another instance: marks were set there since.
-                if node.agreed.is_some_and(|agreed| agreed.epoch >= agreement.epoch) && self.flaw != Flaw::AgreesAnew {
+                if node.agreed.is_some_and(|agreed| agreed.epoch >= agreement.epoch)
+                    && self.flaw != Flaw::AgreesAnew
+                {
                     return None;
                 }
                 state.nodes[at].closed = None;
@@ -193,7 +219,9 @@ impl Fenced {
                 let node = &state.nodes[at];
                 let link = node.link?;
                 let elsewhere = node.seen.open && link != node.seen.instance;
-                let otherwise = node.agreed.is_some_and(|agreed| agreed.epoch >= node.seen.epoch && agreed.instance != link);
+                let otherwise = node.agreed.is_some_and(|agreed| {
+                    agreed.epoch >= node.seen.epoch && agreed.instance != link
+                });
                 if !(elsewhere || otherwise) || node.closed.is_some() {
                     return None;
                 }
@@ -215,12 +243,16 @@ impl Fenced {
         match action {
             Action::Begin(at, node) => {
                 // Writes are told apart by their places alone, so they begin in order.
-                if at >= self.writes || state.writes[at] != Write::None || (at > 0 && state.writes[at - 1] == Write::None) {
+                if at >= self.writes
+                    || state.writes[at] != Write::None
+                    || (at > 0 && state.writes[at - 1] == Write::None)
+                {
                     return None;
                 }
                 let owner = &state.nodes[node];
                 // What is brought under cover at another server's fence is not written here; nor is anything before its node has joined.
-                let is_here = owner.seen.server == state.fence.server || self.flaw == Flaw::WritesUnderTheCoverOfAnotherServer;
+                let is_here = owner.seen.server == state.fence.server
+                    || self.flaw == Flaw::WritesUnderTheCoverOfAnotherServer;
                 if !is_here || !(owner.joined || self.flaw == Flaw::WritesBeforeItJoins) {
                     return None;
                 }
@@ -228,17 +260,29 @@ impl Fenced {
                     if owner.seen.open {
                         owner.seen.instance == *link
                     } else {
-                        owner.agreed.is_none_or(|agreed| agreed.epoch < owner.seen.epoch || agreed.instance == *link)
+                        owner.agreed.is_none_or(|agreed| {
+                            agreed.epoch < owner.seen.epoch || agreed.instance == *link
+                        })
                     }
                 };
                 let node = node as u8;
                 state.writes[at] = match owner.link.filter(looked_at) {
-                    Some(link) if self.flaw == Flaw::SetsNoMark => Write::Ready { node, cover: Some(link) },
-                    Some(link) => {
-                        let elsewhere_before = !owner.seen.open && owner.seen.instance != link && self.flaw != Flaw::MarksElsewhereAtOnce;
-                        Write::Marking { node, link, before: elsewhere_before.then_some(owner.seen.epoch) }
+                    Some(link) if self.flaw == Flaw::SetsNoMark => {
+                        Write::Ready { node, cover: Some(link) }
                     }
-                    None if self.flaw == Flaw::WritesPastTheFence && !owner.has_redis => Write::Ready { node, cover: None },
+                    Some(link) => {
+                        let elsewhere_before = !owner.seen.open
+                            && owner.seen.instance != link
+                            && self.flaw != Flaw::MarksElsewhereAtOnce;
+                        Write::Marking {
+                            node,
+                            link,
+                            before: elsewhere_before.then_some(owner.seen.epoch),
+                        }
+                    }
+                    None if self.flaw == Flaw::WritesPastTheFence && !owner.has_redis => {
+                        Write::Ready { node, cover: None }
+                    }
                     None => Write::Uncovered { node, cover: None },
                 };
             }
@@ -270,7 +314,8 @@ impl Fenced {
             Action::Close(at) => {
                 let Write::Uncovered { node, .. } = state.writes[at] else { return None };
                 let owner = &state.nodes[usize::from(node)];
-                let agreed_already = owner.agreed.is_some_and(|agreed| agreed.epoch >= owner.seen.epoch);
+                let agreed_already =
+                    owner.agreed.is_some_and(|agreed| agreed.epoch >= owner.seen.epoch);
                 if owner.closed.is_none() && !owner.seen.open && !agreed_already {
                     state.nodes[usize::from(node)].closed = Some(owner.seen.epoch);
                 } else if owner.closed.is_none() {
@@ -330,7 +375,9 @@ impl Fenced {
     fn read(&self, state: &mut State, action: Action, at: usize) -> Option<()> {
         let node = &state.nodes[at];
         let leased = node.leased || self.flaw == Flaw::CountsAnEndedLease;
-        let vouched = |link: Instance| (leased && node.seen.open && node.seen.instance == link).then_some(node.seen.era());
+        let vouched = |link: Instance| {
+            (leased && node.seen.open && node.seen.instance == link).then_some(node.seen.era())
+        };
         let next = match (action, node.read) {
             (Action::Ask(_), Read::None) if state.reads_left > 0 => {
                 let link = node.link?;
@@ -354,7 +401,10 @@ impl Fenced {
                 _ => Read::Missed { link, era: node.seen.era() },
             },
             (Action::Token(_), Read::Missed { link, era }) => {
-                let free = |data: &Data| (data.token.is_none() && data.marks == 0) || self.flaw == Flaw::FillsWithoutAToken;
+                let free = |data: &Data| {
+                    (data.token.is_none() && data.marks == 0)
+                        || self.flaw == Flaw::FillsWithoutAToken
+                };
                 match self.reached(state, link) {
                     Some(data) if free(data) => {
                         data.token = Some(at as u8);
@@ -371,11 +421,18 @@ impl Fenced {
 
     fn fill(&self, state: &mut State, action: Action, at: usize) -> Option<()> {
         let next = match (action, state.nodes[at].read) {
-            (Action::Fetch(_), Read::Fetching { link, era }) => Read::Filling { link, era, value: state.value },
+            (Action::Fetch(_), Read::Fetching { link, era }) => {
+                Read::Filling { link, era, value: state.value }
+            }
             (Action::Fill(_), Read::Filling { link, era, value }) => {
-                let era = if self.flaw == Flaw::StampsTheEpochOfTheFill { state.nodes[at].seen.era() } else { era };
+                let era = if self.flaw == Flaw::StampsTheEpochOfTheFill {
+                    state.nodes[at].seen.era()
+                } else {
+                    era
+                };
                 let flawed = self.flaw == Flaw::FillsWithoutAToken;
-                let holds = |data: &Data| (data.token == Some(at as u8) && data.marks == 0) || flawed;
+                let holds =
+                    |data: &Data| (data.token == Some(at as u8) && data.marks == 0) || flawed;
                 if let Some(data) = self.reached(state, link).filter(|data| holds(data)) {
                     data.payload = Some((era, value));
                     data.token = None;
@@ -393,12 +450,15 @@ impl Fenced {
 
     /// What a script that is sent on this link works on, if it finds the instance that it names.
     fn reached<'a>(&self, state: &'a mut State, link: Instance) -> Option<&'a mut Data> {
-        state.data(link).filter(|data| data.instance == Some(link) || self.flaw == Flaw::AsksForNoInstance)
+        state
+            .data(link)
+            .filter(|data| data.instance == Some(link) || self.flaw == Flaw::AsksForNoInstance)
     }
 
     /// Whether what was cached in one era counts in the other.
     fn is_one(&self, own: Era, other: Era) -> bool {
-        own.epoch == other.epoch && (own.server == other.server || self.flaw == Flaw::CountsEntriesOfAnotherServer)
+        own.epoch == other.epoch
+            && (own.server == other.server || self.flaw == Flaw::CountsEntriesOfAnotherServer)
     }
 
     fn see(&self, state: &mut State, at: usize) {

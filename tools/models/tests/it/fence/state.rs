@@ -154,10 +154,15 @@ impl Write {
     pub(super) const fn under_way(self) -> Option<(u8, Option<Instance>)> {
         match self {
             Self::Marking { node, link, .. } => Some((node, Some(link))),
-            Self::Waiting { node, cover, .. } | Self::Ready { node, cover } | Self::Unknown { node, cover } => Some((node, cover)),
+            Self::Waiting { node, cover, .. }
+            | Self::Ready { node, cover }
+            | Self::Unknown { node, cover } => Some((node, cover)),
             Self::Uncovered { node, cover: Some(link) } => Some((node, Some(link))),
             // Not entered yet: it will find that its node has agreed, and close anew.
-            Self::Uncovered { cover: None, .. } | Self::None | Self::Acknowledged { .. } | Self::Ended => None,
+            Self::Uncovered { cover: None, .. }
+            | Self::None
+            | Self::Acknowledged { .. }
+            | Self::Ended => None,
         }
     }
 }
@@ -237,7 +242,11 @@ impl State {
             fence,
             rows: [Row::Waits; NODES],
             redis: [
-                Redis { run: 1, named: 1, data: Data { instance: Some(instance), ..Data::default() } },
+                Redis {
+                    run: 1,
+                    named: 1,
+                    data: Data { instance: Some(instance), ..Data::default() },
+                },
                 Redis { run: SECOND_RUN, named: 0, data: Data::default() },
             ],
             disk: None,

@@ -19,10 +19,17 @@ impl Asked {
     /// What the operator may ask for: of the nodes that are known, and of empty ones.
     pub(super) fn all(state: &State) -> impl Iterator<Item = Self> {
         let is_lost = |id: u8| !state.disks.iter().flatten().any(|disk| disk.id == id);
-        let is_empty = |place: &u8| state.disks[usize::from(*place)].is_some_and(|disk| !disk.is_member());
-        let known = state.disks.iter().flatten().filter(|disk| disk.leads).fold(state.told, |known, leader| known | leader.log.voters);
+        let is_empty =
+            |place: &u8| state.disks[usize::from(*place)].is_some_and(|disk| !disk.is_member());
+        let known = state
+            .disks
+            .iter()
+            .flatten()
+            .filter(|disk| disk.leads)
+            .fold(state.told, |known, leader| known | leader.log.voters);
         let empty: Vec<_> = (0..PLACES as u8).filter(is_empty).collect();
-        let mut all: Vec<_> = ids(known).map(Self::Remove).chain(empty.iter().copied().map(Self::Add)).collect();
+        let mut all: Vec<_> =
+            ids(known).map(Self::Remove).chain(empty.iter().copied().map(Self::Add)).collect();
         for lost in ids(known).filter(|id| is_lost(*id)) {
             all.extend(empty.iter().map(|place| Self::Replace(lost, *place)));
         }
@@ -32,7 +39,8 @@ impl Asked {
 
 impl Members {
     pub(super) fn grow(&self, state: &mut State, at: u8) -> Option<()> {
-        let node = state.disks[usize::from(at)].filter(|node| node.leads && node.log.voters == 1 << node.id)?;
+        let node = state.disks[usize::from(at)]
+            .filter(|node| node.leads && node.log.voters == 1 << node.id)?;
         let all = self.all_met(&node, at).filter(|all| *all != node.log.voters)?;
         state.disks[usize::from(at)].as_mut()?.met = [None; PLACES];
         begin(state, at, all & !(1 << node.id), 0)
@@ -74,7 +82,9 @@ impl Members {
         (log.voters, log.is_founding, log.length) = (next, false, log.length + 1);
         append(state, &leader, log, with | bit(at))?;
         if self.flaw == Flaw::VotesBeforeItHasTheData {
-            others(state, with).filter(|node| adds & (1 << node.id) != 0).for_each(|node| node.log.writes = 0);
+            others(state, with)
+                .filter(|node| adds & (1 << node.id) != 0)
+                .for_each(|node| node.log.writes = 0);
         }
         state.disks[usize::from(at)].as_mut()?.leads = next & (1 << leader.id) != 0;
         state.changes[change] = None;
@@ -89,15 +99,20 @@ impl Members {
         // A cluster that never took a write has nothing to go on with.
         let has_all = state.acknowledged != 0 && state.acknowledged & !node.log.writes == 0;
         let is_left = |id: &u8| state.disks.iter().flatten().any(|disk| disk.id == *id);
-        let is_majority_lost = ids(node.log.voters).filter(is_left).count() * 2 <= node.log.voters.count_ones() as usize;
-        let is_last_member = state.disks.iter().flatten().filter(|disk| disk.is_member()).count() == 1;
-        if !has_all || !(is_majority_lost && is_last_member || self.flaw == Flaw::RecoversBesideTheOthers) {
+        let is_majority_lost = ids(node.log.voters).filter(is_left).count() * 2
+            <= node.log.voters.count_ones() as usize;
+        let is_last_member =
+            state.disks.iter().flatten().filter(|disk| disk.is_member()).count() == 1;
+        if !has_all
+            || !(is_majority_lost && is_last_member || self.flaw == Flaw::RecoversBesideTheOthers)
+        {
             return None;
         }
         node.id = state.new_id(Order::Higher)?;
         state.homes[usize::from(node.id)] = Some(at);
         node.vote = Vote { term: node.log.term, of: node.id };
-        (node.log.voters, node.log.is_founding, node.log.length) = (1 << node.id, false, node.log.length + 1);
+        (node.log.voters, node.log.is_founding, node.log.length) =
+            (1 << node.id, false, node.log.length + 1);
         (node.leads, node.met) = (true, [None; PLACES]);
         state.disks[usize::from(at)] = Some(node);
         (state.told, state.changes) = (node.log.voters, [None; CHANGES]);
@@ -129,7 +144,8 @@ impl Members {
     }
 
     pub(super) fn start(&self, state: &mut State, at: u8, order: Order) -> Option<()> {
-        if state.disks[usize::from(at)].is_some() || (at == 3 && self.begins != Beginning::Cluster) {
+        if state.disks[usize::from(at)].is_some() || (at == 3 && self.begins != Beginning::Cluster)
+        {
             return None;
         }
         state.start(at, state.new_id(order)?);
@@ -138,7 +154,8 @@ impl Members {
 }
 
 fn is_kept(state: &State) -> bool {
-    state.acknowledged == 0 || state.disks.iter().flatten().any(|disk| state.acknowledged & !disk.log.writes == 0)
+    state.acknowledged == 0
+        || state.disks.iter().flatten().any(|disk| state.acknowledged & !disk.log.writes == 0)
 }
 
 fn begin(state: &mut State, leader: u8, adds: Ids, removes: Ids) -> Option<()> {

@@ -73,7 +73,10 @@ impl Model for Members {
                 actions.extend(Asked::all(state).map(|asked| Action::Change(at, asked)));
             }
         }
-        actions.extend((0..CHANGES).flat_map(|change| (0..1 << PLACES).map(move |with| Action::Agree(change, with))));
+        actions.extend(
+            (0..CHANGES)
+                .flat_map(|change| (0..1 << PLACES).map(move |with| Action::Agree(change, with))),
+        );
     }
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
@@ -99,7 +102,10 @@ impl Model for Members {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("no acknowledged write is lost", |_, state: &State| !state.is_lost),
-            Property::always("the members are those that the operator was told", |_, state: &State| !state.is_untold),
+            Property::always(
+                "the members are those that the operator was told",
+                |_, state: &State| !state.is_untold,
+            ),
             Property::sometimes("writes go on after all that may happen", |_, state: &State| {
                 let Bounds { writes, losses, changes, .. } = state.left;
                 (writes, losses, changes) == (0, 0, 0) && state.changes == [None; CHANGES]
@@ -130,8 +136,10 @@ impl Members {
         if others & bit(place) == 0 || (node.is_member() && !grows) {
             return None;
         }
-        let is_first_round = (0..PLACES as u8).any(|place| others & bit(place) != 0 && node.met[usize::from(place)].is_none());
-        let has_other_list = self.list(at) != self.list(place) && self.flaw != Flaw::FormsAmongOtherLists;
+        let is_first_round = (0..PLACES as u8)
+            .any(|place| others & bit(place) != 0 && node.met[usize::from(place)].is_none());
+        let has_other_list =
+            self.list(at) != self.list(place) && self.flaw != Flaw::FormsAmongOtherLists;
         let met = &mut node.met[usize::from(place)];
         match met {
             _ if other.is_member() || has_other_list => node.met = [None; PLACES],
@@ -147,14 +155,15 @@ impl Members {
     /// The nodes that a node has met and itself, if all of its list are there.
     pub(super) fn all_met(&self, node: &Disk, at: u8) -> Option<Ids> {
         let list = self.list(at);
-        let met = node
-            .met
-            .iter()
-            .flatten()
-            .filter(|met| met.is_confirmed || self.flaw == Flaw::AsksOnce || node.leads || self.flaw == Flaw::FormsWithAMajority);
+        let met = node.met.iter().flatten().filter(|met| {
+            met.is_confirmed
+                || self.flaw == Flaw::AsksOnce
+                || node.leads
+                || self.flaw == Flaw::FormsWithAMajority
+        });
         let all = met.fold(1 << node.id, |all: Ids, met| all | 1 << met.id);
-        let is_enough =
-            all.count_ones() == list.count_ones() || (self.flaw == Flaw::FormsWithAMajority && all.count_ones() * 2 > list.count_ones());
+        let is_enough = all.count_ones() == list.count_ones()
+            || (self.flaw == Flaw::FormsWithAMajority && all.count_ones() * 2 > list.count_ones());
         is_enough.then_some(all)
     }
 
@@ -173,7 +182,9 @@ impl Members {
     fn elect(&self, state: &mut State, at: u8, with: Places) -> Option<()> {
         let node = state.disks[usize::from(at)]?;
         state.left.elections = state.left.elections.checked_sub(1)?;
-        if node.log.voters & (1 << node.id) == 0 || !self.is_smallest_majority(state, &[node.log.voters], at, with) {
+        if node.log.voters & (1 << node.id) == 0
+            || !self.is_smallest_majority(state, &[node.log.voters], at, with)
+        {
             return None;
         }
         let end = |log: &Log| (log.term, log.length);
@@ -219,7 +230,8 @@ impl Members {
         let follower = state.disks[usize::from(place)]?;
         let is_named = ids(leader.log.voters).any(|id| self.is_there(state, id, place));
         // What it has already it need not get.
-        let is_behind = (follower.log.term, follower.log.length) != (leader.log.term, leader.log.length);
+        let is_behind =
+            (follower.log.term, follower.log.length) != (leader.log.term, leader.log.length);
         (is_named && is_behind).then_some(())?;
         append(state, &leader, leader.log, bit(place))
     }
@@ -227,25 +239,42 @@ impl Members {
     /// Whether what answers at a place is this node.
     fn is_there(&self, state: &State, id: u8, place: u8) -> bool {
         let answers = |disk: &Disk| disk.id == id || self.flaw == Flaw::TakesTheNewNodeForTheOld;
-        state.homes[usize::from(id)] == Some(place) && state.disks[usize::from(place)].as_ref().is_some_and(answers)
+        state.homes[usize::from(id)] == Some(place)
+            && state.disks[usize::from(place)].as_ref().is_some_and(answers)
     }
 
     /// Whether the node and those at these places are a majority of each set of members, and none of them is needless: others can follow later.
-    pub(super) fn is_smallest_majority(&self, state: &State, sets: &[Ids], at: u8, with: Places) -> bool {
+    pub(super) fn is_smallest_majority(
+        &self,
+        state: &State,
+        sets: &[Ids],
+        at: u8,
+        with: Places,
+    ) -> bool {
         let is_majority = |places: Places| {
             sets.iter().all(|voters| {
-                let agree =
-                    ids(*voters).filter(|id| (0..PLACES as u8).any(|place| places & bit(place) != 0 && self.is_there(state, *id, place)));
+                let agree = ids(*voters).filter(|id| {
+                    (0..PLACES as u8)
+                        .any(|place| places & bit(place) != 0 && self.is_there(state, *id, place))
+                });
                 agree.count() * 2 > voters.count_ones() as usize
             })
         };
         let all = with | bit(at);
-        with & bit(at) == 0 && is_majority(all) && !(0..PLACES as u8).any(|place| with & bit(place) != 0 && is_majority(all & !bit(place)))
+        with & bit(at) == 0
+            && is_majority(all)
+            && !(0..PLACES as u8)
+                .any(|place| with & bit(place) != 0 && is_majority(all & !bit(place)))
     }
 }
 
 pub(super) fn others(state: &mut State, places: Places) -> impl Iterator<Item = &mut Disk> {
-    state.disks.iter_mut().enumerate().filter(move |(place, _)| places & (1 << place) != 0).filter_map(|(_, disk)| disk.as_mut())
+    state
+        .disks
+        .iter_mut()
+        .enumerate()
+        .filter(move |(place, _)| places & (1 << place) != 0)
+        .filter_map(|(_, disk)| disk.as_mut())
 }
 
 /// Has the nodes at these places, the leader perhaps among them, take its log, if none knows of a later leader.

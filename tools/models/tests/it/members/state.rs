@@ -135,7 +135,11 @@ impl State {
         let log = Log { term: 1, length: 2, writes: 0, voters, is_founding: true };
         for disk in self.disks.iter_mut().take(nodes.into()).flatten() {
             (disk.vote, disk.leads) = (vote, disk.id == FIRST_ID);
-            disk.log = if disk.id == FIRST_ID + nodes - 1 { log } else { Log { length: 3, writes: 1, ..log } };
+            disk.log = if disk.id == FIRST_ID + nodes - 1 {
+                log
+            } else {
+                Log { length: 3, writes: 1, ..log }
+            };
         }
         (self.told, self.acknowledged) = (voters, 1);
         self

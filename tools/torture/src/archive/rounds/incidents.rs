@@ -34,13 +34,16 @@ impl Rounds {
         ensure!(self.end(server, Ending::Stop).await?, "the shutdown left writes unarchived");
 
         copy(&image, &data_dir).await?;
-        let (abandoned, began) = (std::mem::replace(&mut self.journal, journal_of_image), Instant::now());
+        let (abandoned, began) =
+            (std::mem::replace(&mut self.journal, journal_of_image), Instant::now());
         let server = self.start().await?;
         let problem = self.wait_for_problem(&server.client, MISSING_WRITES, began).await?;
         self.write_briefly(&server.client).await?;
         ensure!(self.end(server, Ending::Stop).await?, "the shutdown left writes unarchived");
         let server = self.start().await?;
-        self.wait_for_problem(&server.client, MISSING_WRITES, Instant::now()).await.context("after a restart")?;
+        self.wait_for_problem(&server.client, MISSING_WRITES, Instant::now())
+            .await
+            .context("after a restart")?;
         self.restores.recover_and_discard(history_in(&problem)?, &abandoned).await?;
         self.catch_up(&server.client).await?;
         Ok(server)
@@ -50,12 +53,18 @@ impl Rounds {
     pub(super) async fn overlap(&mut self, client: &Client) -> Result<()> {
         remove_if_present(&self.second.data_dir)?;
         self.restores.restore_into(&self.second.data_dir).await?;
-        let (second, mut second_journal) = (Server::start(&self.second).await?, self.journal.clone());
-        let (began, writers, second_writers) = (Instant::now(), Writers::start(client), Writers::start(&second.client));
+        let (second, mut second_journal) =
+            (Server::start(&self.second).await?, self.journal.clone());
+        let (began, writers, second_writers) =
+            (Instant::now(), Writers::start(client), Writers::start(&second.client));
         let problem = self.wait_for_problem(client, MISSING_WRITES, began).await?;
         self.wait_for_problem(&second.client, MISSING_WRITES, began).await?;
-        self.acknowledged += writers.end(&mut self.journal).await? + second_writers.end(&mut second_journal).await?;
-        ensure!(self.end(second, Ending::Stop).await?, "the shutdown of the second server left writes unarchived");
+        self.acknowledged +=
+            writers.end(&mut self.journal).await? + second_writers.end(&mut second_journal).await?;
+        ensure!(
+            self.end(second, Ending::Stop).await?,
+            "the shutdown of the second server left writes unarchived"
+        );
         self.restores.recover_and_discard(history_in(&problem)?, &second_journal).await?;
         self.catch_up(client).await
     }
@@ -67,10 +76,18 @@ impl Rounds {
         Ok(())
     }
 
-    async fn wait_for_problem(&mut self, client: &Client, text: &str, since: Instant) -> Result<String> {
+    async fn wait_for_problem(
+        &mut self,
+        client: &Client,
+        text: &str,
+        since: Instant,
+    ) -> Result<String> {
         loop {
             let problem = health(client).await?.problem.unwrap_or_default();
-            ensure!(since.elapsed() < REPORT_MAX, "health did not report {text:?} within {REPORT_MAX:?}: {problem:?}");
+            ensure!(
+                since.elapsed() < REPORT_MAX,
+                "health did not report {text:?} within {REPORT_MAX:?}: {problem:?}"
+            );
             if problem.contains(text) {
                 self.slowest_report = self.slowest_report.max(since.elapsed());
                 return Ok(problem);
@@ -81,7 +98,10 @@ impl Rounds {
 }
 
 fn history_in(problem: &str) -> Result<&str> {
-    problem.split_once("--history ").and_then(|(_, rest)| rest.split(' ').next()).with_context(|| format!("no history in {problem:?}"))
+    problem
+        .split_once("--history ")
+        .and_then(|(_, rest)| rest.split(' ').next())
+        .with_context(|| format!("no history in {problem:?}"))
 }
 
 fn remove_if_present(dir: &Path) -> Result<()> {
@@ -94,6 +114,10 @@ fn remove_if_present(dir: &Path) -> Result<()> {
 async fn copy(from: &Path, to: &Path) -> Result<()> {
     remove_if_present(to)?;
     let status = tokio::process::Command::new("cp").arg("-a").arg(from).arg(to).status().await?;
-    ensure!(status.success() && tokio::process::Command::new("sync").arg("-f").arg(to).status().await?.success(), "cannot copy {from:?}");
+    ensure!(
+        status.success()
+            && tokio::process::Command::new("sync").arg("-f").arg(to).status().await?.success(),
+        "cannot copy {from:?}"
+    );
     Ok(())
 }

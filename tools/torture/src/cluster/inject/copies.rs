@@ -40,11 +40,17 @@ pub(super) async fn leave_behind(deployment: &mut Deployment, node: usize) -> an
 }
 
 /// The stream's prefix has one change that only the copy brings, and one after it. The stream may end, but not skip the first.
-pub(super) async fn leave_listener_behind(deployment: &mut Deployment, node: usize) -> anyhow::Result<()> {
-    let (prefix, others) = (format!("quiet-{:08x}-", rand::random::<u32>()), deployment.all_but(&[node]));
-    let (first, second, value) = (format!("{prefix}first"), format!("{prefix}second"), Bytes::from_static(b"changed"));
+pub(super) async fn leave_listener_behind(
+    deployment: &mut Deployment,
+    node: usize,
+) -> anyhow::Result<()> {
+    let (prefix, others) =
+        (format!("quiet-{:08x}-", rand::random::<u32>()), deployment.all_but(&[node]));
+    let (first, second, value) =
+        (format!("{prefix}first"), format!("{prefix}second"), Bytes::from_static(b"changed"));
     let port = deployment.node(node)?.launch.port();
-    let mut events = eventually("an event stream", async || open_stream(port, &prefix).await).await?;
+    let mut events =
+        eventually("an event stream", async || open_stream(port, &prefix).await).await?;
     deployment.node(node)?.signal(Signal::STOP);
     ballast::write(deployment, &others, BUFFERED_MIB).await?;
     deployment.put(&others, &first, &value).await?;
@@ -57,15 +63,24 @@ pub(super) async fn leave_listener_behind(deployment: &mut Deployment, node: usi
             if line.contains(&first) {
                 break;
             }
-            anyhow::ensure!(!line.contains(&second), "an event stream skipped a change without a 410");
+            anyhow::ensure!(
+                !line.contains(&second),
+                "an event stream skipped a change without a 410"
+            );
         }
         Ok(())
     };
-    tokio::time::timeout(PATIENCE, read).await.context("an event stream skipped all changes without a 410")?
+    tokio::time::timeout(PATIENCE, read)
+        .await
+        .context("an event stream skipped all changes without a 410")?
 }
 
-pub(super) async fn kill_during_copy(deployment: &mut Deployment, draw: &Draw) -> anyhow::Result<()> {
-    let Transfer { sender, receiver, change, mut command } = Transfer::begin(deployment, draw, SLOW_LINK).await?;
+pub(super) async fn kill_during_copy(
+    deployment: &mut Deployment,
+    draw: &Draw,
+) -> anyhow::Result<()> {
+    let Transfer { sender, receiver, change, mut command } =
+        Transfer::begin(deployment, draw, SLOW_LINK).await?;
     tokio::time::sleep(draw.length).await;
     let victim = if draw.coin { sender } else { receiver };
     deployment.kill_nodes(&[victim]).await?;
@@ -76,9 +91,14 @@ pub(super) async fn kill_during_copy(deployment: &mut Deployment, draw: &Draw) -
     ballast::check_cold_values(deployment, receiver).await
 }
 
-pub(super) async fn write_during_copy(deployment: &mut Deployment, draw: &Draw) -> anyhow::Result<()> {
-    let Transfer { sender, receiver, change, mut command } = Transfer::begin(deployment, draw, CRAWLING_LINK).await?;
-    let (before, given_up) = (deployment.leader().await?, deployment.node(sender)?.times_logged(GIVEN_UP));
+pub(super) async fn write_during_copy(
+    deployment: &mut Deployment,
+    draw: &Draw,
+) -> anyhow::Result<()> {
+    let Transfer { sender, receiver, change, mut command } =
+        Transfer::begin(deployment, draw, CRAWLING_LINK).await?;
+    let (before, given_up) =
+        (deployment.leader().await?, deployment.node(sender)?.times_logged(GIVEN_UP));
     // The sender keeps its log, so a third node shows when it would have deleted it.
     ballast::outrun_log(deployment, &deployment.all_but(&[sender, receiver, before.index])).await?;
     tokio::time::sleep(HOUSEKEEPING).await;
@@ -86,7 +106,9 @@ pub(super) async fn write_during_copy(deployment: &mut Deployment, draw: &Draw) 
     let _may_fail = command.join_next().await;
     change.complete(deployment, sender).await?;
     deployment.until_serving(receiver).await?;
-    let copies = deployment.node(receiver)?.files.copies_installed()? as usize + deployment.node(sender)?.times_logged(GIVEN_UP) - given_up;
+    let copies = deployment.node(receiver)?.files.copies_installed()? as usize
+        + deployment.node(sender)?.times_logged(GIVEN_UP)
+        - given_up;
     // A new leader knows nothing of the copy that the last one sent.
     anyhow::ensure!(
         copies == 1 || deployment.leader().await? != before,
@@ -96,21 +118,34 @@ pub(super) async fn write_during_copy(deployment: &mut Deployment, draw: &Draw) 
 }
 
 /// The receiver is one more node: three members do not survive a damaged and a lost one.
-pub(super) async fn copy_from_damaged_leader(deployment: &mut Deployment, draw: &Draw) -> anyhow::Result<()> {
+pub(super) async fn copy_from_damaged_leader(
+    deployment: &mut Deployment,
+    draw: &Draw,
+) -> anyhow::Result<()> {
     ballast::ensure_cold_values(deployment).await?;
     let spare = deployment.count();
     deployment.start_node(spare).await?;
     let leader = deployment.leader().await?.index;
-    let (damaged, sound) = (operator::id_of(deployment, leader).await?, draw.node_but(leader, spare));
+    let (damaged, sound) =
+        (operator::id_of(deployment, leader).await?, draw.node_but(leader, spare));
     // As late as possible: a compaction may find the damage before the copy does. It may also move the value while it is searched for.
     let (files, marker) = (&deployment.node(leader)?.files, ballast::cold_marker(draw.pick));
-    eventually("a cold value in the leader's tables", async || files.flip_in_tables(&marker, DAMAGE_OFFSET).await).await?;
+    eventually("a cold value in the leader's tables", async || {
+        files.flip_in_tables(&marker, DAMAGE_OFFSET).await
+    })
+    .await?;
     let found_before = deployment.node(spare)?.times_logged(DAMAGE_FOUND);
-    let added = Change::Add { url: deployment.node(spare)?.url() }.complete(deployment, sound).await;
+    let added =
+        Change::Add { url: deployment.node(spare)?.url() }.complete(deployment, sound).await;
     // Its compaction may find the damage and end it, and with two of four nodes gone the change fails.
-    anyhow::ensure!(deployment.node(spare)?.times_logged(DAMAGE_FOUND) == found_before, "a new node got the leader's damage");
+    anyhow::ensure!(
+        deployment.node(spare)?.times_logged(DAMAGE_FOUND) == found_before,
+        "a new node got the leader's damage"
+    );
     added?;
-    ballast::check_cold_values(deployment, spare).await.context("a new node got the leader's damage")?;
+    ballast::check_cold_values(deployment, spare)
+        .await
+        .context("a new node got the leader's damage")?;
     operator::replace(deployment, leader, damaged).await?;
     operator::remove_spare(deployment, sound).await
 }
@@ -124,7 +159,11 @@ struct Transfer {
 }
 
 impl Transfer {
-    async fn begin(deployment: &mut Deployment, draw: &Draw, delay: Duration) -> anyhow::Result<Self> {
+    async fn begin(
+        deployment: &mut Deployment,
+        draw: &Draw,
+        delay: Duration,
+    ) -> anyhow::Result<Self> {
         ballast::ensure_cold_values(deployment).await?;
         let sender = deployment.leader().await?.index;
         let receiver = draw.node_but(sender, deployment.count());
@@ -149,7 +188,9 @@ impl Transfer {
 async fn open_stream(port: u16, prefix: &str) -> anyhow::Result<Lines<BufReader<TcpStream>>> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
     // HTTP/1.0, so that the body has no chunks and ends with the connection.
-    let request = format!("GET /kv-store/v1/changes/?prefix={prefix} HTTP/1.0\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n");
+    let request = format!(
+        "GET /kv-store/v1/changes/?prefix={prefix} HTTP/1.0\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n"
+    );
     stream.write_all(request.as_bytes()).await?;
     let mut lines = BufReader::new(stream).lines();
     let has_cursor = async {

@@ -23,26 +23,43 @@ const PURGE_WAIT: Duration = Duration::from_secs(3);
 /// Longer than a heartbeat may take, and close to the longest sync that the default election timeout supports.
 const VERY_SLOW_SYNC: Duration = Duration::from_millis(400);
 
-pub(super) async fn kill(deployment: &mut Deployment, nodes: &[usize], draw: &Draw) -> anyhow::Result<()> {
+pub(super) async fn kill(
+    deployment: &mut Deployment,
+    nodes: &[usize],
+    draw: &Draw,
+) -> anyhow::Result<()> {
     deployment.kill_nodes(nodes).await?;
     tokio::time::sleep(draw.length / 2).await;
     deployment.start_nodes(nodes).await
 }
 
-pub(super) async fn kill_minority(deployment: &mut Deployment, nodes: &[usize], draw: &Draw) -> anyhow::Result<()> {
+pub(super) async fn kill_minority(
+    deployment: &mut Deployment,
+    nodes: &[usize],
+    draw: &Draw,
+) -> anyhow::Result<()> {
     deployment.kill_nodes(nodes).await?;
     deployment.writes_go_on(&deployment.all_but(nodes), draw.fault, Instant::now()).await?;
     deployment.start_nodes(nodes).await
 }
 
-pub(super) async fn kill_all(deployment: &mut Deployment, slow: usize, draw: &Draw) -> anyhow::Result<()> {
+pub(super) async fn kill_all(
+    deployment: &mut Deployment,
+    slow: usize,
+    draw: &Draw,
+) -> anyhow::Result<()> {
     let syncs = slow_down(deployment, slow).await?;
     kill(deployment, &deployment.all(), draw).await?;
     syncs.heal();
     Ok(())
 }
 
-pub(super) async fn fail_over_with_slow_disk(deployment: &mut Deployment, leader: usize, slow: usize, draw: &Draw) -> anyhow::Result<()> {
+pub(super) async fn fail_over_with_slow_disk(
+    deployment: &mut Deployment,
+    leader: usize,
+    slow: usize,
+    draw: &Draw,
+) -> anyhow::Result<()> {
     deployment.node(slow)?.syncs.delay(VERY_SLOW_SYNC)?;
     tokio::time::sleep(BEHIND).await;
     kill_minority(deployment, &[leader], draw).await?;
@@ -56,7 +73,10 @@ pub(super) async fn restart(deployment: &mut Deployment, node: usize) -> anyhow:
 }
 
 /// The entries of the deleted file must be in tables by then.
-pub(super) async fn kill_after_purge(deployment: &mut Deployment, node: usize) -> anyhow::Result<()> {
+pub(super) async fn kill_after_purge(
+    deployment: &mut Deployment,
+    node: usize,
+) -> anyhow::Result<()> {
     let all = deployment.all();
     let mut closed = ballast::fill_log_file(deployment, &all, &[node]).await?;
     // Ballast is flushed at once. A start closes a file too, and that one ends with small entries.
@@ -74,7 +94,11 @@ pub(super) async fn kill_after_purge(deployment: &mut Deployment, node: usize) -
 }
 
 /// A machine without power answers nothing, so the processes stand still before their disks are shut down.
-pub(super) async fn cut_power(deployment: &mut Deployment, nodes: &[usize], slow: usize) -> anyhow::Result<()> {
+pub(super) async fn cut_power(
+    deployment: &mut Deployment,
+    nodes: &[usize],
+    slow: usize,
+) -> anyhow::Result<()> {
     let syncs = slow_down(deployment, slow).await?;
     for node in nodes {
         deployment.node(*node)?.signal(Signal::STOP);

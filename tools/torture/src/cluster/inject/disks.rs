@@ -16,7 +16,11 @@ const RESERVE_MIB: usize = 24;
 /// More than the limit on a node's memory.
 const STALLED_MIB: usize = MEMORY_MIB as usize + 128;
 
-pub(super) async fn fill(deployment: &mut Deployment, node: usize, draw: &Draw) -> anyhow::Result<()> {
+pub(super) async fn fill(
+    deployment: &mut Deployment,
+    node: usize,
+    draw: &Draw,
+) -> anyhow::Result<()> {
     let filler = full(deployment, node).await?;
     tokio::time::sleep(draw.length).await;
     filler.give_back().await
@@ -25,7 +29,9 @@ pub(super) async fn fill(deployment: &mut Deployment, node: usize, draw: &Draw) 
 pub(super) async fn fill_leader(deployment: &mut Deployment, leader: usize) -> anyhow::Result<()> {
     let filler = full(deployment, leader).await?;
     let (since, others) = (Instant::now(), deployment.all_but(&[leader]));
-    let moved = async { deployment.leader_among(&others).await.context("a leader without room keeps the lead") };
+    let moved = async {
+        deployment.leader_among(&others).await.context("a leader without room keeps the lead")
+    };
     while_full(&filler, moved).await?;
     deployment.writes_go_on(&others, Fault::LeaderDiskFull, since).await?;
     filler.give_back().await
@@ -35,7 +41,9 @@ pub(super) async fn keep_full(deployment: &mut Deployment, follower: usize) -> a
     let (filler, others) = (full(deployment, follower).await?, deployment.all_but(&[follower]));
     let outrun = async {
         ballast::write(deployment, &others, RESERVE_MIB).await?;
-        ballast::outrun_log(deployment, &others).await.context("the log is kept for a full follower")
+        ballast::outrun_log(deployment, &others)
+            .await
+            .context("the log is kept for a full follower")
     };
     while_full(&filler, outrun).await?;
     filler.give_back().await?;
@@ -45,8 +53,19 @@ pub(super) async fn keep_full(deployment: &mut Deployment, follower: usize) -> a
 pub(super) async fn fail_sync(deployment: &mut Deployment, index: usize) -> anyhow::Result<()> {
     let node = deployment.node_mut(index)?;
     node.syncs.fail()?;
-    let status = node.server.take().context("the node does not run")?.process.wait().await.context("a node goes on after a failed sync")?;
-    anyhow::ensure!(status.code() == Some(5), "{} ended with {status} after a failed sync, not with 5", node.name);
+    let status = node
+        .server
+        .take()
+        .context("the node does not run")?
+        .process
+        .wait()
+        .await
+        .context("a node goes on after a failed sync")?;
+    anyhow::ensure!(
+        status.code() == Some(5),
+        "{} ended with {status} after a failed sync, not with 5",
+        node.name
+    );
     node.syncs.heal();
     deployment.start_node(index).await
 }
@@ -54,13 +73,19 @@ pub(super) async fn fail_sync(deployment: &mut Deployment, index: usize) -> anyh
 pub(super) async fn stall_leader(deployment: &mut Deployment, leader: usize) -> anyhow::Result<()> {
     let (syncs, others) = (deployment.node(leader)?.syncs.clone(), deployment.all_but(&[leader]));
     syncs.stall()?;
-    ballast::write(deployment, &others, STALLED_MIB).await.context("while the leader's sync hangs")?;
+    ballast::write(deployment, &others, STALLED_MIB)
+        .await
+        .context("while the leader's sync hangs")?;
     syncs.heal();
     deployment.until_serving(leader).await
 }
 
 /// The node may refuse to start, or be refused. If it serves, the clients find out whether its answers are right.
-pub(super) async fn flip_in_log(deployment: &mut Deployment, index: usize, draw: &Draw) -> anyhow::Result<()> {
+pub(super) async fn flip_in_log(
+    deployment: &mut Deployment,
+    index: usize,
+    draw: &Draw,
+) -> anyhow::Result<()> {
     let id = operator::id_of(deployment, index).await?;
     deployment.kill_nodes(&[index]).await?;
     // The byte may hit the last record, which is then dropped as a torn write. It must not be the deciding copy of an entry.
@@ -70,7 +95,10 @@ pub(super) async fn flip_in_log(deployment: &mut Deployment, index: usize, draw:
     deployment.node(index)?.files.flip_in_log(draw.pick)?;
     match deployment.start_node(index).await {
         Ok(()) => tokio::time::sleep(draw.length).await,
-        Err(error) => anyhow::ensure!(format!("{error:#}").contains("exit status: 4"), "a damaged log is not reported as such: {error:#}"),
+        Err(error) => anyhow::ensure!(
+            format!("{error:#}").contains("exit status: 4"),
+            "a damaged log is not reported as such: {error:#}"
+        ),
     }
     operator::replace(deployment, index, id).await
 }
@@ -82,7 +110,10 @@ async fn full(deployment: &Deployment, node: usize) -> anyhow::Result<Filler> {
 }
 
 /// Runs `work`, and takes the room that the node frees meanwhile.
-async fn while_full<T>(filler: &Filler, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+async fn while_full<T>(
+    filler: &Filler,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     let mut work = std::pin::pin!(work);
     loop {
         match tokio::time::timeout(std::time::Duration::from_millis(200), &mut work).await {

@@ -41,10 +41,20 @@ pub(super) async fn slow_all_disks(deployment: &mut Deployment, draw: &Draw) -> 
 }
 
 /// One node's clock is wrong while it follows or leads, and again after it has restarted. A lease must survive, and health must name the node.
-pub(super) async fn shift_clock(deployment: &mut Deployment, index: usize, draw: &Draw) -> anyhow::Result<()> {
-    let (key, options) = (Key::new(LEASE)?, PutOptions { ttl: Some(Ttl::from_seconds(LEASE_SECONDS)?), ..PutOptions::default() });
+pub(super) async fn shift_clock(
+    deployment: &mut Deployment,
+    index: usize,
+    draw: &Draw,
+) -> anyhow::Result<()> {
+    let (key, options) = (
+        Key::new(LEASE)?,
+        PutOptions { ttl: Some(Ttl::from_seconds(LEASE_SECONDS)?), ..PutOptions::default() },
+    );
     let node = deployment.node(index)?;
-    eventually("a lease", async || Ok(node.probe.put(&key, Bytes::from_static(b"held"), &options).await?)).await?;
+    eventually("a lease", async || {
+        Ok(node.probe.put(&key, Bytes::from_static(b"held"), &options).await?)
+    })
+    .await?;
     node.clock.shift(draw.clock_error_seconds())?;
     check_lease(deployment, index).await?;
     deployment.kill_nodes(&[index]).await?;
@@ -52,7 +62,9 @@ pub(super) async fn shift_clock(deployment: &mut Deployment, index: usize, draw:
     check_lease(deployment, index).await?;
     let node = deployment.node(index)?;
     node.clock.shift(0)?;
-    eventually("the lease is deleted", async || Ok(request::delete(&node.probe, LEASE).await?)).await.map(drop)
+    eventually("the lease is deleted", async || Ok(request::delete(&node.probe, LEASE).await?))
+        .await
+        .map(drop)
 }
 
 async fn check_lease(deployment: &Deployment, index: usize) -> anyhow::Result<()> {
@@ -63,6 +75,7 @@ async fn check_lease(deployment: &Deployment, index: usize) -> anyhow::Result<()
         Ok(())
     })
     .await?;
-    let lease = eventually("a read of the lease", async || request::get(&node.probe, LEASE).await).await?;
+    let lease =
+        eventually("a read of the lease", async || request::get(&node.probe, LEASE).await).await?;
     lease.map(drop).context("one wrong clock expired a lease early")
 }

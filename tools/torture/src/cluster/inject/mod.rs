@@ -22,24 +22,44 @@ pub(super) async fn inject(deployment: &mut Deployment, step: &Step) -> anyhow::
         tokio::time::sleep(second.delay).await;
         targets.disturb(second).await
     };
-    let (first, second) = tokio::join!(Box::pin(first(deployment, &step.first, leader, &targets)), second);
+    let (first, second) =
+        tokio::join!(Box::pin(first(deployment, &step.first, leader, &targets)), second);
     first.and(second)?;
     deployment.measure()
 }
 
-async fn first(deployment: &mut Deployment, draw: &Draw, leader: usize, targets: &Targets) -> anyhow::Result<()> {
+async fn first(
+    deployment: &mut Deployment,
+    draw: &Draw,
+    leader: usize,
+    targets: &Targets,
+) -> anyhow::Result<()> {
     let count = deployment.count();
     let (any, follower) = (draw.node(count), draw.node_but(leader, count));
-    let with_leader = |nodes: usize| (0..nodes).map(|next| (leader + next) % count).collect::<Vec<_>>();
+    let with_leader =
+        |nodes: usize| (0..nodes).map(|next| (leader + next) % count).collect::<Vec<_>>();
     match draw.fault {
         Fault::LeaderKilled => crashes::kill(deployment, &[leader], draw).await,
         Fault::NodeKilled => crashes::kill(deployment, &[any], draw).await,
-        Fault::MinorityKilled => crashes::kill_minority(deployment, &with_leader(count / 2), draw).await,
+        Fault::MinorityKilled => {
+            crashes::kill_minority(deployment, &with_leader(count / 2), draw).await
+        }
         Fault::MajorityKilled => crashes::kill(deployment, &with_leader(count / 2 + 1), draw).await,
-        Fault::AllKilled => crashes::kill_all(deployment, if draw.coin { leader } else { any }, draw).await,
-        Fault::PowerCut => crashes::cut_power(deployment, &with_leader(if draw.coin { count } else { count / 2 + 1 }), any).await,
+        Fault::AllKilled => {
+            crashes::kill_all(deployment, if draw.coin { leader } else { any }, draw).await
+        }
+        Fault::PowerCut => {
+            crashes::cut_power(
+                deployment,
+                &with_leader(if draw.coin { count } else { count / 2 + 1 }),
+                any,
+            )
+            .await
+        }
         Fault::LeaderRestarted => crashes::restart(deployment, leader).await,
-        Fault::FailoverWithSlowDisk => crashes::fail_over_with_slow_disk(deployment, leader, follower, draw).await,
+        Fault::FailoverWithSlowDisk => {
+            crashes::fail_over_with_slow_disk(deployment, leader, follower, draw).await
+        }
         Fault::KilledAfterPurge => crashes::kill_after_purge(deployment, leader).await,
         Fault::LeaderPaused
         | Fault::NodePaused
@@ -53,7 +73,12 @@ async fn first(deployment: &mut Deployment, draw: &Draw, leader: usize, targets:
         Fault::NetworkLatency => environment::add_latency(deployment, draw).await,
         Fault::AllDisksSlow => environment::slow_all_disks(deployment, draw).await,
         Fault::WrongClock => {
-            environment::shift_clock(deployment, if (draw.pick / 64).is_multiple_of(2) { leader } else { follower }, draw).await
+            environment::shift_clock(
+                deployment,
+                if (draw.pick / 64).is_multiple_of(2) { leader } else { follower },
+                draw,
+            )
+            .await
         }
         Fault::LinksSlow => links::write_over_slow_links(deployment, any).await,
         Fault::LeaderPortClosed => links::close_port(deployment, leader).await,

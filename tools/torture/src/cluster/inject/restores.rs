@@ -15,7 +15,10 @@ const LOST: &str = "lost";
 /// What health says of a node that the leader has refused.
 const REFUSED: &str = "went back";
 
-pub(super) async fn put_back_directory(deployment: &mut Deployment, index: usize) -> anyhow::Result<()> {
+pub(super) async fn put_back_directory(
+    deployment: &mut Deployment,
+    index: usize,
+) -> anyhow::Result<()> {
     let id = operator::id_of(deployment, index).await?;
     take_images(deployment, &[index]).await?;
     let witness = deployment.leader().await?;
@@ -38,12 +41,16 @@ pub(super) async fn put_back_directory(deployment: &mut Deployment, index: usize
         node.check_serving().await.map(|()| true).context(health)
     });
     // Only the leader that had the acknowledgement can know.
-    let is_excused = !serves.await? || witness.index == index || deployment.leader().await? != witness;
+    let is_excused =
+        !serves.await? || witness.index == index || deployment.leader().await? != witness;
     anyhow::ensure!(is_excused, "{} serves though its log went back", node.name);
     operator::replace(deployment, index, id).await
 }
 
-pub(super) async fn put_back_tables(deployment: &mut Deployment, index: usize) -> anyhow::Result<()> {
+pub(super) async fn put_back_tables(
+    deployment: &mut Deployment,
+    index: usize,
+) -> anyhow::Result<()> {
     let id = operator::id_of(deployment, index).await?;
     take_images(deployment, &[index]).await?;
     write(deployment, index).await?;
@@ -53,14 +60,22 @@ pub(super) async fn put_back_tables(deployment: &mut Deployment, index: usize) -
     node.files.take_tables_of(&node.image).await?;
     node.image.remove()?;
     let started = deployment.start_node(index).await;
-    let refusal = started.err().context("a node starts with a hole between its tables and its log")?;
-    anyhow::ensure!(format!("{refusal:#}").contains("exit status: 4"), "a hole is not reported as damage: {refusal:#}");
+    let refusal =
+        started.err().context("a node starts with a hole between its tables and its log")?;
+    anyhow::ensure!(
+        format!("{refusal:#}").contains("exit status: 4"),
+        "a hole is not reported as damage: {refusal:#}"
+    );
     operator::replace(deployment, index, id).await
 }
 
 /// The others elect a leader without a write that `survivor` has. It must raise the divergence alarm, and is then replaced.
-pub(super) async fn put_back_majority(deployment: &mut Deployment, survivor: usize) -> anyhow::Result<()> {
-    let (id, others) = (operator::id_of(deployment, survivor).await?, deployment.all_but(&[survivor]));
+pub(super) async fn put_back_majority(
+    deployment: &mut Deployment,
+    survivor: usize,
+) -> anyhow::Result<()> {
+    let (id, others) =
+        (operator::id_of(deployment, survivor).await?, deployment.all_but(&[survivor]));
     take_images(deployment, &others).await?;
     // The node must know that the entry is committed, also after a crash: a later entry records that.
     for _ in 0..2 {
@@ -81,7 +96,11 @@ pub(super) async fn put_back_majority(deployment: &mut Deployment, survivor: usi
         Ok(())
     })
     .await?;
-    anyhow::ensure!(node.check_serving().await.is_err(), "{} serves though it has diverged", node.name);
+    anyhow::ensure!(
+        node.check_serving().await.is_err(),
+        "{} serves though it has diverged",
+        node.name
+    );
     operator::replace(deployment, survivor, id).await
 }
 
@@ -96,19 +115,28 @@ pub(super) async fn recover(deployment: &mut Deployment, survivor: usize) -> any
     let node = deployment.node(survivor)?;
     let command = || {
         let mut command = node.launch.command();
-        command.envs(&node.launch.environment).args(["cluster", "recover", "--node-url", &node.url(), "--data-dir"]).arg(&node.files.0);
+        command
+            .envs(&node.launch.environment)
+            .args(["cluster", "recover", "--node-url", &node.url(), "--data-dir"])
+            .arg(&node.files.0);
         operator::run(command)
     };
     // The last step of the command writes a file of this name.
     let obstacle = node.files.0.join("IDENTITY.new");
     std::fs::create_dir(&obstacle)?;
-    anyhow::ensure!(command().await.is_err(), "`cluster recover` succeeds though it can't write its identity");
+    anyhow::ensure!(
+        command().await.is_err(),
+        "`cluster recover` succeeds though it can't write its identity"
+    );
     std::fs::remove_dir(&obstacle)?;
     command().await.context("a `cluster recover` that failed can't be repeated")?;
     std::fs::remove_dir_all(node.files.set_aside())?;
     deployment.start_node(survivor).await?;
     let next = write(deployment, survivor).await?;
-    anyhow::ensure!(next > lost, "a revision is given twice: {lost} was acknowledged before `cluster recover`, and {next} after it");
+    anyhow::ensure!(
+        next > lost,
+        "a revision is given twice: {lost} was acknowledged before `cluster recover`, and {next} after it"
+    );
     deployment.start_nodes(&others).await?;
     deployment.until_all_serve().await?;
     operator::until_sound(deployment, survivor).await
@@ -138,6 +166,14 @@ async fn put_back(deployment: &mut Deployment, nodes: &[usize]) -> anyhow::Resul
 /// Writes through a node, which has applied the write when it answers. Returns the revision.
 async fn write(deployment: &Deployment, through: usize) -> anyhow::Result<u64> {
     let (node, key) = (deployment.node(through)?, Key::new(LOST)?);
-    let put = async || Ok(node.probe.put(&key, Bytes::from_static(b"written"), &PutOptions::default()).await?.entry.revision.0);
+    let put = async || {
+        Ok(node
+            .probe
+            .put(&key, Bytes::from_static(b"written"), &PutOptions::default())
+            .await?
+            .entry
+            .revision
+            .0)
+    };
     eventually("a write", put).await
 }

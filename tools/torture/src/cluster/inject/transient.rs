@@ -37,7 +37,10 @@ struct Target {
 impl Targets {
     pub(super) fn of(deployment: &Deployment, leader: usize) -> anyhow::Result<Self> {
         let target = |node: &Node| {
-            let pid = node.server.as_ref().and_then(|server| Pid::from_raw(server.process.pid().cast_signed()));
+            let pid = node
+                .server
+                .as_ref()
+                .and_then(|server| Pid::from_raw(server.process.pid().cast_signed()));
             let process = pidfd_open(pid.context("a member does not run")?, PidfdFlags::empty())?;
             anyhow::Ok(Target {
                 links: Arc::clone(&node.links),
@@ -54,7 +57,8 @@ impl Targets {
     pub(super) async fn disturb(&self, draw: &Draw) -> anyhow::Result<()> {
         let node = |index: usize| self.nodes.get(index).context("no such node");
         let count = self.nodes.len();
-        let (leader, any, follower) = (node(self.leader)?, node(draw.node(count))?, node(draw.node_but(self.leader, count))?);
+        let (leader, any, follower) =
+            (node(self.leader)?, node(draw.node(count))?, node(draw.node_but(self.leader, count))?);
         match draw.fault {
             Fault::LeaderPaused => leader.pause(draw.length).await,
             Fault::NodePaused => any.pause(draw.length).await,

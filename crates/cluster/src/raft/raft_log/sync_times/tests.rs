@@ -4,7 +4,8 @@ use super::*;
 
 #[test]
 fn the_delay_is_that_of_most_recent_syncs_or_of_the_running_one() {
-    let (mut times, mut now, slow) = (SyncTimes::default(), Instant::now(), Duration::from_millis(400));
+    let (mut times, mut now, slow) =
+        (SyncTimes::default(), Instant::now(), Duration::from_millis(400));
     let mut delays = Vec::new();
     for _ in 0..3 {
         times.begin(now);

@@ -28,8 +28,13 @@ fn damage_to_records_that_the_state_has_is_passed_over() {
                 _ => bytes[begin..end].fill(0),
             }
             fs::write(&path, &bytes).expect("writable");
-            let found = Recovery::read(&logged.path(), STORE, RecordId { number: 8, run }).expect("readable");
-            assert!(found.damage().is_none(), "{what}, records {from} to {to}: {:?}", found.damage());
+            let found = Recovery::read(&logged.path(), STORE, RecordId { number: 8, run })
+                .expect("readable");
+            assert!(
+                found.damage().is_none(),
+                "{what}, records {from} to {to}: {:?}",
+                found.damage()
+            );
             let mut replayed = Vec::new();
             let read = found.replay(|record| {
                 replayed.push(record.id.number);
@@ -43,7 +48,8 @@ fn damage_to_records_that_the_state_has_is_passed_over() {
     let mut bytes = sound;
     bytes[place(8) + 20] ^= 1;
     fs::write(&path, &bytes).expect("writable");
-    let found = Recovery::read(&logged.path(), STORE, RecordId { number: 8, run }).expect("readable");
+    let found =
+        Recovery::read(&logged.path(), STORE, RecordId { number: 8, run }).expect("readable");
     assert!(found.damage().is_some_and(|damage| damage.is_followed), "record 9 is damaged");
 }
 
@@ -53,14 +59,23 @@ fn segments_without_records_are_not_set_aside() {
     let logged = Logged::new();
     logged.append(3);
     let (path, end) = logged.newest();
-    fs::OpenOptions::new().write(true).open(&path).expect("writable").set_len(end as u64 - 8).expect("cut");
+    fs::OpenOptions::new()
+        .write(true)
+        .open(&path)
+        .expect("writable")
+        .set_len(end as u64 - 8)
+        .expect("cut");
     let next = Name::new(&logged.path(), STORE, 99);
     next.create(STORE).expect("a prepared segment").set_len(1 << 20).expect("zeros");
     let found = logged.read();
     assert!(found.damage().is_some(), "the last record is cut off");
     found.cut(&logged.dir.path().join("damaged")).expect("cut");
     assert!(!next.path.exists(), "it holds nothing");
-    assert_eq!(fs::read_dir(logged.dir.path().join("damaged")).expect("a folder").count(), 1, "the write that was cut off");
+    assert_eq!(
+        fs::read_dir(logged.dir.path().join("damaged")).expect("a folder").count(),
+        1,
+        "the write that was cut off"
+    );
 }
 
 /// One start with a clock that was days ahead deleted the history.
@@ -77,7 +92,11 @@ fn the_date_does_not_age_segments() {
     let before = segment::list(&logged.path(), STORE).expect("a directory").len();
     let mut log = logged.open();
     log.purge(6, &ChangesKept::default(), 0);
-    assert!(log.figures().bytes() < 10_000, "{} bytes for six small records", log.figures().bytes());
+    assert!(
+        log.figures().bytes() < 10_000,
+        "{} bytes for six small records",
+        log.figures().bytes()
+    );
     log.purge(6, &ChangesKept::default(), 1);
     drop(log);
     let after = segment::list(&logged.path(), STORE).expect("a directory").len();

@@ -65,7 +65,9 @@ fn the_cluster_clock_converges_once_a_majority_of_clocks_is_correct() {
     rig.shift_clock(0, 3_600);
     wait_until_sound(rig.at(0));
     for node in ALL {
-        eventually("the clock is right", || rig.metric(node, "kvstore_clock_ahead_seconds").is_some_and(|ahead| ahead.abs() < 5.0));
+        eventually("the clock is right", || {
+            rig.metric(node, "kvstore_clock_ahead_seconds").is_some_and(|ahead| ahead.abs() < 5.0)
+        });
     }
 }
 
@@ -77,7 +79,9 @@ fn time_passes_while_a_commit_is_stuck() {
     ALL.into_iter().for_each(|node| rig.stall_syncs(node));
     assert!(!put(&rig.nodes.address(leader), "stuck", b"v", Duration::from_millis(200)));
     let stalled_for = |node| rig.metric(node, "kvstore_cluster_sync_delay_seconds").unwrap_or(0.0);
-    eventually("the stall outlasts the lease", || ALL.into_iter().any(|node| stalled_for(node) > 7.0));
+    eventually("the stall outlasts the lease", || {
+        ALL.into_iter().any(|node| stalled_for(node) > 7.0)
+    });
     rig.kill(leader);
     [first, second].into_iter().for_each(|node| rig.restore_syncs(node));
     assert!(!rig.has(first, "lease"));

@@ -27,7 +27,9 @@ fn depose_stalled_leader(rig: &Rig) -> usize {
 fn a_deposed_leader_with_a_stalled_disk_says_that_it_does_not_lead() {
     let rig = Rig::three();
     let former = depose_stalled_leader(&rig);
-    eventually("it does not claim to lead", || !rig.leads(former) && rig.metric(former, "kvstore_cluster_is_leader") == Some(0.0));
+    eventually("it does not claim to lead", || {
+        !rig.leads(former) && rig.metric(former, "kvstore_cluster_is_leader") == Some(0.0)
+    });
     assert_eq!(rig.request(former, "PUT", "k"), 503);
     rig.restore_syncs(former);
     rig.put(former, "k");
@@ -36,7 +38,12 @@ fn a_deposed_leader_with_a_stalled_disk_says_that_it_does_not_lead() {
 #[test]
 fn a_deposed_leader_with_a_stalled_disk_stops_archiving() {
     let archive = TempDir::new().expect("a directory");
-    let rig = Rig::stopped(None).started(&["--archive", archive.path().to_str().expect("UTF-8"), "--archive-every", "1"]);
+    let rig = Rig::stopped(None).started(&[
+        "--archive",
+        archive.path().to_str().expect("UTF-8"),
+        "--archive-every",
+        "1",
+    ]);
     let archives = |node| rig.health(node).contains("\"behind_seconds\"");
     eventually("the leader archives", || archives(rig.roles()[0]));
     let former = depose_stalled_leader(&rig);
@@ -69,7 +76,11 @@ fn a_follower_that_fails_on_corrupt_data_exits_with_4_and_advises_replacement() 
         eventually("a write", || put(&rig.nodes.address(leader), &key, &noise, DEADLINE));
     }
     assert_eq!(server.wait().code(), Some(4), "{}", server.said());
-    assert!(server.said().contains("kvstore cluster replace") && !server.said().contains("start again"), "{}", server.said());
+    assert!(
+        server.said().contains("kvstore cluster replace") && !server.said().contains("start again"),
+        "{}",
+        server.said()
+    );
 }
 
 /// Starts a server on a private file system, writes two log files, and waits until a third one would fit above the threshold.
@@ -80,7 +91,10 @@ fn log_leaves_space_for_its_next_file(is_cluster: bool) {
         && exec "$0" serve --listen "$3" --memory-mb 64 --free-space-floor-mb "$4""#;
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--mount", "sh", "-c", script, env!("CARGO_BIN_EXE_kvstore")]);
-    command.args([nodes.data(1), nodes.data(0)]).args([nodes.address(0), FLOOR_MIB.to_string()]).env_remove("KVSTORE_TOKEN");
+    command
+        .args([nodes.data(1), nodes.data(0)])
+        .args([nodes.address(0), FLOOR_MIB.to_string()])
+        .env_remove("KVSTORE_TOKEN");
     fs::create_dir(nodes.data(1)).expect("a mount point");
     if is_cluster {
         Server::start(&nodes.data(0), &[]).stop();
@@ -89,10 +103,13 @@ fn log_leaves_space_for_its_next_file(is_cluster: bool) {
     }
     let server = Server::start_command(command);
     let value = vec![0; 1 << 20];
-    (0..124).for_each(|_| eventually("a write", || put(&nodes.address(0), "k", &value, Duration::from_secs(10))));
+    (0..124).for_each(|_| {
+        eventually("a write", || put(&nodes.address(0), "k", &value, Duration::from_secs(10)))
+    });
     eventually("the next log file fits above the threshold", || {
         let health = server.http_get("/kv-store/v1/health/");
-        let health: Value = serde_json::from_str(health.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
+        let health: Value =
+            serde_json::from_str(health.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
         health["storage"]["disk_free_bytes"].as_u64().expect("a number") >> 20 >= FLOOR_MIB + 64
     });
 }

@@ -41,7 +41,11 @@ fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
         rig.proxies.iter().for_each(|proxy| proxy.refuse());
         rig.start(1);
         rig.start(2);
-        eventually("a poll has failed", || [1, 2].into_iter().all(|node| rig.metric(node, "kvstore_cluster_has_leader") == Some(0.0)));
+        eventually("a poll has failed", || {
+            [1, 2]
+                .into_iter()
+                .all(|node| rig.metric(node, "kvstore_cluster_has_leader") == Some(0.0))
+        });
         rig.proxies.iter().for_each(|proxy| proxy.heal());
         eventually("the rolled-back node raises the alarm", || {
             assert!(!rig.leads(1) && !rig.leads(2), "a node without the last write was elected");
@@ -83,7 +87,10 @@ fn the_divergence_alarm_is_visible_everywhere_and_survives_a_restart() {
         expect_exit(&rig.at(1).client(&["cluster", "status", "--check"], b""), 1);
         for path in ["kv/lost/", "kv/lost/?consistency=stale", "changes/?wait=1"] {
             let response = rig.at(0).http_get(&format!("/kv-store/v1/{path}"));
-            assert!(response.starts_with("HTTP/1.1 503") && response.contains("node_diverged"), "{response}");
+            assert!(
+                response.starts_with("HTTP/1.1 503") && response.contains("node_diverged"),
+                "{response}"
+            );
         }
         rig.stop(0);
         rig.start(0);
@@ -99,8 +106,16 @@ struct Procedure(std::vec::IntoIter<&'static str>);
 
 impl Procedure {
     fn under(heading: &str) -> Self {
-        let section = PAGE.split_once(&format!("# {heading}\n")).expect("the heading").1.split("\n#").next().unwrap_or_default();
-        let steps = section.lines().filter_map(|line| line.split_once(". ").filter(|(number, _)| number.parse::<u8>().is_ok()));
+        let section = PAGE
+            .split_once(&format!("# {heading}\n"))
+            .expect("the heading")
+            .1
+            .split("\n#")
+            .next()
+            .unwrap_or_default();
+        let steps = section.lines().filter_map(|line| {
+            line.split_once(". ").filter(|(number, _)| number.parse::<u8>().is_ok())
+        });
         Self(steps.map(|(_, step)| step).collect::<Vec<_>>().into_iter())
     }
 
@@ -112,12 +127,21 @@ impl Procedure {
 
     /// Runs the command of the next step in a shell, until it exits with this code. Returns its output.
     fn run(&mut self, variables: &[(&str, &str)], code: i32) -> String {
-        let script = self.0.next().and_then(|step| step.split('`').nth(1)).expect("a step with a command");
-        let directory = Path::new(env!("CARGO_BIN_EXE_kvstore")).parent().expect("a directory").display().to_string();
+        let script =
+            self.0.next().and_then(|step| step.split('`').nth(1)).expect("a step with a command");
+        let directory = Path::new(env!("CARGO_BIN_EXE_kvstore"))
+            .parent()
+            .expect("a directory")
+            .display()
+            .to_string();
         let mut output = None;
         eventually(script, || {
             let mut shell = Command::new("sh");
-            shell.args(["-uc", script]).env_clear().env("PATH", format!("{directory}:/usr/bin:/bin")).envs(variables.iter().copied());
+            shell
+                .args(["-uc", script])
+                .env_clear()
+                .env("PATH", format!("{directory}:/usr/bin:/bin"))
+                .envs(variables.iter().copied());
             output.insert(run(shell, b"")).status.code() == Some(code)
         });
         expect_exit(&output.expect("an output"), code)
@@ -126,7 +150,11 @@ impl Procedure {
 
 impl Drop for Procedure {
     fn drop(&mut self) {
-        assert!(self.0.len() == 0 || std::thread::panicking(), "steps were not performed: {:?}", self.0);
+        assert!(
+            self.0.len() == 0 || std::thread::panicking(),
+            "steps were not performed: {:?}",
+            self.0
+        );
     }
 }
 
@@ -136,11 +164,13 @@ fn directory(rig: &Rig, node: usize) -> String {
 
 #[test]
 fn the_manual_replaces_a_diverged_node() {
-    let (mut rig, mut steps) = (forked(), Procedure::under("Continue with the data of the other nodes"));
+    let (mut rig, mut steps) =
+        (forked(), Procedure::under("Continue with the data of the other nodes"));
     let server = rig.at(1).url.clone();
     eventually("another node shows the alarm", || rig.status_of(0, 1).contains(ALARM));
     let status = steps.run(&[("KVSTORE_URL", &server)], 0);
-    let fields: Vec<_> = status.lines().find(|line| line.contains(ALARM)).expect("the alarm").split('\t').collect();
+    let fields: Vec<_> =
+        status.lines().find(|line| line.contains(ALARM)).expect("the alarm").split('\t').collect();
     steps.expect("Stop the diverged node");
     rig.stop(0);
     steps.run(&[("DIR", &directory(&rig, 0))], 0);

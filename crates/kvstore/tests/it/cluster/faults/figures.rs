@@ -28,14 +28,23 @@ fn a_round_trip_time_of_150_ms() {
     rig.set_round_trip(150);
     let (before, begun) = (terms(&rig), Instant::now());
     let client = |node| {
-        let methods = ["PUT", "GET"].into_iter().cycle().take_while(|_| begun.elapsed() < Duration::from_secs(300));
+        let methods = ["PUT", "GET"]
+            .into_iter()
+            .cycle()
+            .take_while(|_| begun.elapsed() < Duration::from_secs(300));
         methods.map(|method| rig.request(node, method, "first")).collect::<Vec<_>>()
     };
-    let codes =
-        std::thread::scope(|scope| ALL.map(|node| scope.spawn(move || client(node))).map(|client| client.join().expect("no panic")))
-            .concat();
+    let codes = std::thread::scope(|scope| {
+        ALL.map(|node| scope.spawn(move || client(node)))
+            .map(|client| client.join().expect("no panic"))
+    })
+    .concat();
     let failed = codes.iter().filter(|code| **code >= 300).count();
-    println!("150 ms: {failed} of {} requests failed; terms {before:?}, then {:?}", codes.len(), terms(&rig));
+    println!(
+        "150 ms: {failed} of {} requests failed; terms {before:?}, then {:?}",
+        codes.len(),
+        terms(&rig)
+    );
     assert_eq!((failed, terms(&rig)), (0, before));
 }
 
@@ -47,20 +56,27 @@ fn syncs_that_vary_between_half_a_second_and_one_and_a_half() {
     let (mut last_write, mut longest_gap, mut written) = (begun, Duration::ZERO, 0);
     for attempt in (0..).take_while(|_| begun.elapsed() < Duration::from_secs(240)) {
         let period = begun.elapsed().as_secs() / 5;
-        ALL.into_iter().for_each(|node| rig.slow_syncs(node, 500 + random.hash_one((node, period)) % 1_001));
+        ALL.into_iter()
+            .for_each(|node| rig.slow_syncs(node, 500 + random.hash_one((node, period)) % 1_001));
         if rig.request(attempt % 3, "PUT", "k") < 300 {
-            (longest_gap, last_write, written) = (longest_gap.max(last_write.elapsed()), Instant::now(), written + 1);
+            (longest_gap, last_write, written) =
+                (longest_gap.max(last_write.elapsed()), Instant::now(), written + 1);
         }
     }
     let longest_gap = longest_gap.max(last_write.elapsed());
-    println!("varying syncs: {written} writes, longest gap {longest_gap:.1?}; terms {before:?}, then {:?}", terms(&rig));
+    println!(
+        "varying syncs: {written} writes, longest gap {longest_gap:.1?}; terms {before:?}, then {:?}",
+        terms(&rig)
+    );
     assert!(longest_gap < Duration::from_secs(10));
 }
 
 #[test]
 #[ignore = "it takes about five minutes"]
 fn restarts_of_all_nodes_with_slow_syncs() {
-    for (sync_ms, timeout_ms, limit_seconds, restarts) in [(500, None, 15, 10), (2_000, Some(4_000), 60, 5)] {
+    for (sync_ms, timeout_ms, limit_seconds, restarts) in
+        [(500, None, 15, 10), (2_000, Some(4_000), 60, 5)]
+    {
         let mut rig = Rig::three();
         rig.election_timeout_ms = timeout_ms;
         let mut restart = |_| {
@@ -77,7 +93,9 @@ fn restarts_of_all_nodes_with_slow_syncs() {
         };
         let mut times: Vec<_> = (0..restarts).map(&mut restart).collect();
         times.sort_unstable();
-        println!("restarts with syncs of {sync_ms} ms: the first write succeeded after {times:.1?}");
+        println!(
+            "restarts with syncs of {sync_ms} ms: the first write succeeded after {times:.1?}"
+        );
         assert!(times.iter().all(|time| time.as_secs() < limit_seconds));
     }
 }
@@ -89,7 +107,8 @@ fn outage(rig: &mut Rig, fault: impl FnOnce(&mut Rig, usize)) -> (Duration, usiz
     let (address, is_over) = (rig.nodes.address(first), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let client = scope.spawn(|| {
-            let (begun, mut last_write, mut longest_gap, mut failed) = (Instant::now(), Instant::now(), Duration::ZERO, 0);
+            let (begun, mut last_write, mut longest_gap, mut failed) =
+                (Instant::now(), Instant::now(), Duration::ZERO, 0);
             loop {
                 let is_last = is_over.load(Ordering::SeqCst);
                 let is_written = put(&address, "k", b"v", DEADLINE);
@@ -104,7 +123,9 @@ fn outage(rig: &mut Rig, fault: impl FnOnce(&mut Rig, usize)) -> (Duration, usiz
         });
         rig.put(second, "before");
         fault(rig, leader);
-        crate::support::running::eventually("another node leads", || rig.leads(first) || rig.leads(second));
+        crate::support::running::eventually("another node leads", || {
+            rig.leads(first) || rig.leads(second)
+        });
         is_over.store(true, Ordering::SeqCst);
         client.join().expect("no panic")
     })
@@ -117,7 +138,10 @@ fn failures_of_the_leader() {
         outages.sort_unstable();
         let (median, longest) = (outages[outages.len() / 2].0, outages[outages.len() - 1].0);
         let failed: usize = outages.iter().map(|(_, failed)| failed).sum();
-        println!("{what}: {} runs, median gap {median:.2?}, longest {longest:.2?}, {failed} failed writes", outages.len());
+        println!(
+            "{what}: {} runs, median gap {median:.2?}, longest {longest:.2?}, {failed} failed writes",
+            outages.len()
+        );
         (median, longest, failed)
     };
     let repeat = |timeout_ms, runs, fault: fn(&mut Rig, usize)| {
@@ -141,12 +165,17 @@ fn failures_of_the_leader() {
     };
     let (_, _, failed_at_stop) = report("stopped", repeat(None, 15, Rig::stop));
     let (killed, ..) = report("killed", repeat(None, 15, Rig::kill));
-    let (killed_sooner, ..) = report("killed, with a timeout of 500 ms", repeat(Some(500), 15, Rig::kill));
+    let (killed_sooner, ..) =
+        report("killed, with a timeout of 500 ms", repeat(Some(500), 15, Rig::kill));
     let others = [
         report("frozen", repeat(None, 5, |rig, leader| rig.at(leader).signal(Signal::STOP))),
         report("behind a closed port", repeat(None, 5, |rig, leader| rig.proxies[leader].refuse())),
         report("corrupt", (0..5).map(corrupt).collect()),
     ];
-    assert!(failed_at_stop == 0 && killed <= Duration::from_millis(2_500) && killed_sooner <= Duration::from_secs(1));
+    assert!(
+        failed_at_stop == 0
+            && killed <= Duration::from_millis(2_500)
+            && killed_sooner <= Duration::from_secs(1)
+    );
     assert!(others.iter().all(|(_, longest, _)| *longest <= Duration::from_secs(10)));
 }

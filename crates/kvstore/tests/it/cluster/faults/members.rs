@@ -18,7 +18,10 @@ use crate::{
 
 /// Sends a request, and returns the connection and the first line of the response.
 fn open(mut stream: TcpStream, request: &str) -> (BufReader<TcpStream>, String) {
-    stream.set_read_timeout(Some(DEADLINE)).and_then(|()| stream.write_all(request.as_bytes())).expect("sent");
+    stream
+        .set_read_timeout(Some(DEADLINE))
+        .and_then(|()| stream.write_all(request.as_bytes()))
+        .expect("sent");
     let (mut reader, mut line) = (BufReader::new(stream), String::new());
     reader.read_line(&mut line).expect("a response");
     (reader, line)
@@ -27,7 +30,9 @@ fn open(mut stream: TcpStream, request: &str) -> (BufReader<TcpStream>, String) 
 fn wait_until_closed(reader: BufReader<TcpStream>) {
     // An open event stream sends a few bytes at regular intervals.
     let mut bytes = reader.bytes();
-    let closed = kvstore_testkit::wait_until("the server closes the connection", DEADLINE, || Ok(bytes.next().transpose()?.is_none()));
+    let closed = kvstore_testkit::wait_until("the server closes the connection", DEADLINE, || {
+        Ok(bytes.next().transpose()?.is_none())
+    });
     closed.expect("closed");
 }
 
@@ -45,7 +50,10 @@ fn a_removed_node_ends_its_watchers() {
     assert!(status.starts_with("HTTP/1.1 200"), "{status}");
     remove(&rig, removed, leader);
     let response = rig.at(removed).http_get("/kv-store/v1/changes/?wait=1");
-    assert!(response.starts_with("HTTP/1.1 503") && response.contains("node_removed"), "{response}");
+    assert!(
+        response.starts_with("HTTP/1.1 503") && response.contains("node_removed"),
+        "{response}"
+    );
     wait_until_closed(stream);
 }
 
@@ -53,8 +61,13 @@ fn a_removed_node_ends_its_watchers() {
 fn a_removed_node_disconnects_its_subscribers() {
     let rig = Rig::stopped(None).started(&["--redis-listen", "127.0.0.1:0"]);
     let [leader, removed, _] = rig.roles();
-    let subscribe =
-        || open(TcpStream::connect(("127.0.0.1", redis_protocol::port(rig.at(removed)))).expect("connected"), "SUBSCRIBE c\r\n");
+    let subscribe = || {
+        open(
+            TcpStream::connect(("127.0.0.1", redis_protocol::port(rig.at(removed))))
+                .expect("connected"),
+            "SUBSCRIBE c\r\n",
+        )
+    };
     let (subscriber, reply) = subscribe();
     assert_eq!(reply, "*3\r\n");
     remove(&rig, removed, leader);
@@ -94,8 +107,15 @@ fn cluster_add_does_not_say_that_a_silent_learner_counts_for_the_majority() {
     rig.start(3);
     rig.stall_syncs(3);
     let mut add = kvstore(&["cluster", "add", &rig.url(3)]);
-    let mut add = add.env("KVSTORE_URL", &rig.at(0).url).stderr(Stdio::null()).spawn().expect("the command starts");
-    eventually("the learner responds", || rig.status_of(3, 0).contains("\tlearner\t") && !rig.status_of(3, 0).contains("does not answer"));
+    let mut add = add
+        .env("KVSTORE_URL", &rig.at(0).url)
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("the command starts");
+    eventually("the learner responds", || {
+        rig.status_of(3, 0).contains("\tlearner\t")
+            && !rig.status_of(3, 0).contains("does not answer")
+    });
     add.kill().and_then(|()| add.wait()).expect("the command ends");
     rig.kill(3);
     eventually("the learner is silent", || rig.status_of(3, 0).contains("does not answer"));
@@ -106,7 +126,10 @@ fn cluster_add_does_not_say_that_a_silent_learner_counts_for_the_majority() {
         warning = text(&added.stderr);
         added.status.success()
     });
-    assert!(warning.contains("cluster remove") && !warning.contains("still counts for the majority"), "{warning}");
+    assert!(
+        warning.contains("cluster remove") && !warning.contains("still counts for the majority"),
+        "{warning}"
+    );
 }
 
 /// Moves a follower to machine 3 by copying its directory, and writes there. `retire` ends the process on the former machine.

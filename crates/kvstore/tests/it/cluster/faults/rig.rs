@@ -37,9 +37,23 @@ pub(super) struct Rig {
 impl Rig {
     pub(super) fn stopped(election_timeout_ms: Option<u64>) -> Self {
         let nodes = Nodes::new(MACHINES);
-        let port = |node| nodes.address(node).rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
-        let proxies = (0..MACHINES).map(|node| Proxy::start(port(node)).expect("a proxy")).collect();
-        Self { servers: Default::default(), proxies, election_timeout_ms, library: compile_shim(&nodes), nodes }
+        let port = |node| {
+            nodes
+                .address(node)
+                .rsplit(':')
+                .next()
+                .and_then(|port| port.parse().ok())
+                .expect("a port")
+        };
+        let proxies =
+            (0..MACHINES).map(|node| Proxy::start(port(node)).expect("a proxy")).collect();
+        Self {
+            servers: Default::default(),
+            proxies,
+            election_timeout_ms,
+            library: compile_shim(&nodes),
+            nodes,
+        }
     }
 
     /// Three healthy nodes with default settings.
@@ -69,12 +83,17 @@ impl Rig {
 
     pub(super) fn start_with(&mut self, node: usize, arguments: &[&str]) {
         let mut command = self.nodes.command(node, &[]);
-        command.args(arguments).env("REPLICA_NODES", [0, 1, node.max(2)].map(|listed| self.url(listed)).join(","));
+        command
+            .args(arguments)
+            .env("REPLICA_NODES", [0, 1, node.max(2)].map(|listed| self.url(listed)).join(","));
         command
             .env("LD_PRELOAD", &self.library)
             .env("TORTURE_TRIGGER", self.file(node, "syncs"))
             .env("TORTURE_CLOCK", self.file(node, "clock"));
-        command.envs(self.election_timeout_ms.map(|timeout| ("KVSTORE_ELECTION_TIMEOUT_MS", timeout.to_string())));
+        command.envs(
+            self.election_timeout_ms
+                .map(|timeout| ("KVSTORE_ELECTION_TIMEOUT_MS", timeout.to_string())),
+        );
         self.servers[node] = Some(Server::start_command(command));
     }
 
@@ -101,19 +120,35 @@ impl Rig {
     /// Stores a large random value under `large`, corrupts it in one node's files, and restarts that node. Returns the value.
     pub(super) fn corrupt_large_value(&mut self, node: usize, arguments: &[&str]) -> Vec<u8> {
         let mut noise = vec![0; 1 << 20];
-        fs::File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut noise)).expect("random bytes");
+        fs::File::open("/dev/urandom")
+            .and_then(|mut random| random.read_exact(&mut noise))
+            .expect("random bytes");
         eventually("a write", || put(&self.nodes.address(node), "large", &noise, DEADLINE));
-        eventually("the node has the value", || self.at(node).http_get("/kv-store/v1/kv/large/").starts_with("HTTP/1.1 200"));
+        eventually("the node has the value", || {
+            self.at(node).http_get("/kv-store/v1/kv/large/").starts_with("HTTP/1.1 200")
+        });
         self.stop(node);
-        let files = fs::read_dir(self.nodes.data(node).join("db-000001")).expect("a database").flatten().map(|file| file.path());
-        let blob = files.filter(|path| path.extension().is_some_and(|extension| extension == "blob")).min().expect("a blob file");
-        fs::File::options().write(true).open(blob).and_then(|file| file.write_all_at(b"corrupt!", 500_000)).expect("writable");
+        let files = fs::read_dir(self.nodes.data(node).join("db-000001"))
+            .expect("a database")
+            .flatten()
+            .map(|file| file.path());
+        let blob = files
+            .filter(|path| path.extension().is_some_and(|extension| extension == "blob"))
+            .min()
+            .expect("a blob file");
+        fs::File::options()
+            .write(true)
+            .open(blob)
+            .and_then(|file| file.write_all_at(b"corrupt!", 500_000))
+            .expect("writable");
         self.start_with(node, arguments);
         noise
     }
 
     pub(super) fn set_round_trip(&self, millis: u64) {
-        self.proxies.iter().for_each(|proxy| proxy.set_both(Flow::Latency(Duration::from_millis(millis / 2))));
+        self.proxies
+            .iter()
+            .for_each(|proxy| proxy.set_both(Flow::Latency(Duration::from_millis(millis / 2))));
     }
 
     pub(super) fn slow_syncs(&self, node: usize, millis: u64) {
@@ -138,7 +173,9 @@ impl Rig {
     }
 
     pub(super) fn leads(&self, node: usize) -> bool {
-        self.servers[node].as_ref().is_some_and(|server| server.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200"))
+        self.servers[node].as_ref().is_some_and(|server| {
+            server.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200")
+        })
     }
 
     /// The leader, followed by the two other nodes.
@@ -163,7 +200,11 @@ impl Rig {
     /// Sends one request for a key, and returns the status code.
     pub(super) fn request(&self, node: usize, method: &str, key: &str) -> u16 {
         let (mut stream, mut response) = (self.at(node).connect(), String::new());
-        let body = if method == "PUT" { "Content-Type: text/plain\r\nContent-Length: 1\r\n\r\nv" } else { "\r\n" };
+        let body = if method == "PUT" {
+            "Content-Type: text/plain\r\nContent-Length: 1\r\n\r\nv"
+        } else {
+            "\r\n"
+        };
         write!(stream, "{method} /kv-store/v1/kv/{key}/ HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{body}").expect("sent");
         stream.read_to_string(&mut response).expect("a response");
         response.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status code")
@@ -184,7 +225,10 @@ impl Rig {
     }
 
     pub(super) fn metric(&self, node: usize, name: &str) -> Option<f64> {
-        self.at(node).http_get("/metrics").lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        self.at(node)
+            .http_get("/metrics")
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 
     pub(super) fn status(&self, node: usize) -> String {
@@ -193,7 +237,11 @@ impl Rig {
 
     /// The line about one member in the status of another.
     pub(super) fn status_of(&self, member: usize, asked: usize) -> String {
-        self.status(asked).lines().find(|line| line.split('\t').nth(1) == Some(&self.url(member))).unwrap_or_default().to_owned()
+        self.status(asked)
+            .lines()
+            .find(|line| line.split('\t').nth(1) == Some(&self.url(member)))
+            .unwrap_or_default()
+            .to_owned()
     }
 }
 

@@ -12,7 +12,11 @@ fn a_slow_disk_is_reported_but_does_not_move_the_leader() {
     let term = rig.metric(first, "kvstore_cluster_term");
     (0..16).for_each(|_| rig.put(first, "k"));
     assert_eq!(rig.metric(first, "kvstore_cluster_term"), term, "{}", rig.at(leader).said());
-    assert!(rig.status_of(leader, first).contains("a sync of the log takes"), "{}", rig.status(first));
+    assert!(
+        rig.status_of(leader, first).contains("a sync of the log takes"),
+        "{}",
+        rig.status(first)
+    );
 }
 
 #[test]
@@ -38,9 +42,12 @@ fn nodes_with_slow_disks_elect_a_leader_with_a_raised_timeout() {
 }
 
 fn wait_for_diagnosis(rig: &Rig, measurement: &str) {
-    let names_the_cause = |text: String| text.contains(measurement) && text.contains("--election-timeout-ms (now 200)");
+    let names_the_cause = |text: String| {
+        text.contains(measurement) && text.contains("--election-timeout-ms (now 200)")
+    };
     eventually("health and status name the cause", || {
-        ALL.into_iter().any(|node| names_the_cause(rig.health(node)) && names_the_cause(rig.status(node)))
+        ALL.into_iter()
+            .any(|node| names_the_cause(rig.health(node)) && names_the_cause(rig.status(node)))
     });
 }
 

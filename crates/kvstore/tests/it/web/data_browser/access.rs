@@ -47,12 +47,21 @@ fn a_token_opens_its_folder_and_is_offered_what_it_may_do() {
         expect_exit(&server.client(&["put", key, key, "--token", OWN], b""), 0);
     }
     let browser = Browser::start();
-    let shows = |value: &str| browser.wait(value, &format!("document.getElementById('text')?.value === {value:?}"));
+    let shows = |value: &str| {
+        browser.wait(value, &format!("document.getElementById('text')?.value === {value:?}"))
+    };
 
-    open_as(&browser, &server, "reader", &json!([{ "rights": ["read"], "prefixes": ["team/", "public/", "team/ada/"] }]));
+    open_as(
+        &browser,
+        &server,
+        "reader",
+        &json!([{ "rights": ["read"], "prefixes": ["team/", "public/", "team/ada/"] }]),
+    );
     wait_for(&browser, "The token may read these folders alone.");
     assert_eq!(
-        browser.run("return [...document.querySelectorAll('#list .name a')].map((link) => link.textContent)"),
+        browser.run(
+            "return [...document.querySelectorAll('#list .name a')].map((link) => link.textContent)"
+        ),
         json!(["public/", "team/"])
     );
     click_line(&browser, "team/");
@@ -75,11 +84,25 @@ fn a_token_opens_its_folder_and_is_offered_what_it_may_do() {
     shows("team/plan");
     assert_eq!(controls(&browser), json!(["new", "import", "duplicate"]));
     browser.click("#new");
-    browser.wait("a key that it may write", "document.getElementById('key')?.value === 'team/ada/'");
+    browser
+        .wait("a key that it may write", "document.getElementById('key')?.value === 'team/ada/'");
     click_line(&browser, "ada/");
     click_line(&browser, "todo");
     shows("team/ada/todo");
-    assert_eq!(controls(&browser), json!(["new", "upload", "import", "delete-range", "edit", "expiry", "rename", "duplicate", "delete"]));
+    assert_eq!(
+        controls(&browser),
+        json!([
+            "new",
+            "upload",
+            "import",
+            "delete-range",
+            "edit",
+            "expiry",
+            "rename",
+            "duplicate",
+            "delete"
+        ])
+    );
     browser.click("#edit");
     assert_eq!(browser.run("return document.activeElement.id"), "text");
     browser.click("#account");

@@ -13,12 +13,21 @@ const GIF: &str = "R0lGODlhAQABAIAAAAAAAP///yH5BAEAAAAALAAAAAABAAEAAAIBRAA7";
 
 #[track_caller]
 fn wait_for_line(browser: &Browser, name: &str, text: &str) {
-    browser.wait(text, &format!("{}?.closest('.row').innerText.replace(/\\s+/g, ' ').includes({text:?})", line(name)));
+    browser.wait(
+        text,
+        &format!(
+            "{}?.closest('.row').innerText.replace(/\\s+/g, ' ').includes({text:?})",
+            line(name)
+        ),
+    );
 }
 
 #[track_caller]
 fn wait_for_first_keys(browser: &Browser, names: &[&str]) {
-    let shown = format!("[...document.querySelectorAll('#list .key a')].slice(0, {}).map((link) => link.textContent)", names.len());
+    let shown = format!(
+        "[...document.querySelectorAll('#list .key a')].slice(0, {}).map((link) => link.textContent)",
+        names.len()
+    );
     browser.wait(&names.join(" "), &format!("{shown}.join() === {:?}", names.join(",")));
 }
 
@@ -27,7 +36,12 @@ fn wait_for_first_keys(browser: &Browser, names: &[&str]) {
 fn counts_are_exact_have_shares_and_follow_changes() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start(folder.path(), &[]);
-    import(&server, (0..12_000).map(|number| format!("big/{number}")).chain((0..3000).map(|number| format!("small/{number}"))));
+    import(
+        &server,
+        (0..12_000)
+            .map(|number| format!("big/{number}"))
+            .chain((0..3000).map(|number| format!("small/{number}"))),
+    );
     let browser = Browser::start();
     open(&browser, &server);
     wait_for_line(&browser, "big/", "12,000 keys 80%");
@@ -60,7 +74,11 @@ fn the_list_is_turned_round_and_sorted_by_time() {
     wait_for_first_keys(&browser, &["450", "007"]);
     put("jobs/100");
     wait_for_first_keys(&browser, &["100", "450", "007"]);
-    assert_eq!(browser.run("return document.getElementById('list').ariaRowCount"), "452", "each key once, and the head");
+    assert_eq!(
+        browser.run("return document.getElementById('list').ariaRowCount"),
+        "452",
+        "each key once, and the head"
+    );
     browser.open_tab(browser.run("return location.href").as_str().expect("a link"));
     wait_for_first_keys(&browser, &["100", "450", "007"]);
     expect_quiet(&browser, &server, "");
@@ -89,8 +107,13 @@ fn values_come_with_their_page_and_a_picture_is_known_by_its_bytes() {
     browser.wait("a thumbnail", "document.querySelector('#list .sign img')?.naturalWidth === 1");
     let kinds = browser.run("return [...document.querySelectorAll('#list .key .sign')].slice(0, 6).map((sign) => sign.dataset.kind)");
     assert_eq!(kinds, json!(["json", "text", "number", "picture", "bytes", "text"]));
-    let single: Vec<_> = browser.requests().into_iter().filter(|url| url.contains("?key=")).collect();
-    assert_eq!(single, [format!("{}/kv-store/v1/kv/?key=pixel&raw=true", server.url)], "the thumbnail alone is asked for");
+    let single: Vec<_> =
+        browser.requests().into_iter().filter(|url| url.contains("?key=")).collect();
+    assert_eq!(
+        single,
+        [format!("{}/kv-store/v1/kv/?key=pixel&raw=true", server.url)],
+        "the thumbnail alone is asked for"
+    );
     click_line(&browser, "pixel");
     browser.wait("the picture", "document.querySelector('#value img')?.naturalWidth === 1");
     expect_quiet(&browser, &server, "");
@@ -112,7 +135,10 @@ fn a_phone_shows_values_and_selects_without_a_mouse() {
         "const [name, value] = ['.name', '.preview'].map((cell) => document.querySelector(`.key ${cell}`).getBoundingClientRect());
         return value.width > 100 && value.top >= name.bottom - 1 && value.left === name.left";
     assert_eq!(browser.run(is_below), true, "the value is below its key");
-    assert_eq!(browser.run("return getComputedStyle(document.querySelector('.check input')).opacity"), "1");
+    assert_eq!(
+        browser.run("return getComputedStyle(document.querySelector('.check input')).opacity"),
+        "1"
+    );
     browser.click("[aria-label='Select one']");
     browser.click("[aria-label='Select two']");
     wait_for(&browser, "2 keys selected");

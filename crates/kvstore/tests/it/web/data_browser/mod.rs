@@ -23,7 +23,9 @@ pub(crate) fn open(browser: &Browser, server: &Server) {
 
 /// The link of a line of the list with this name.
 pub(crate) fn line(name: &str) -> String {
-    format!("[...document.querySelectorAll('#list .name a')].find((link) => link.textContent === {name:?})")
+    format!(
+        "[...document.querySelectorAll('#list .name a')].find((link) => link.textContent === {name:?})"
+    )
 }
 
 #[track_caller]
@@ -40,15 +42,29 @@ pub(crate) fn wait_for(browser: &Browser, text: &str) {
 /// No request left this server, and the console said nothing but what is expected.
 #[track_caller]
 pub(crate) fn expect_quiet(browser: &Browser, server: &Server, expected: &str) {
-    let complaints: Vec<_> = browser.complaints().into_iter().filter(|line| expected.is_empty() || !line.contains(expected)).collect();
+    let complaints: Vec<_> = browser
+        .complaints()
+        .into_iter()
+        .filter(|line| expected.is_empty() || !line.contains(expected))
+        .collect();
     assert!(complaints.is_empty(), "{complaints:?}");
     // The browser's own first page is no concern of this one.
-    let foreign: Vec<_> = browser.requests().into_iter().filter(|url| url.starts_with("http") && !url.starts_with(&server.url)).collect();
+    let foreign: Vec<_> = browser
+        .requests()
+        .into_iter()
+        .filter(|url| url.starts_with("http") && !url.starts_with(&server.url))
+        .collect();
     assert!(foreign.is_empty(), "{foreign:?}");
 }
 
 fn import(server: &Server, keys: impl IntoIterator<Item = String>) {
-    import_items(server, &keys.into_iter().map(|key| json!({ "key": key, "value": format!("of {key}") })).collect::<Vec<_>>());
+    import_items(
+        server,
+        &keys
+            .into_iter()
+            .map(|key| json!({ "key": key, "value": format!("of {key}") }))
+            .collect::<Vec<_>>(),
+    );
 }
 
 fn import_items(server: &Server, items: &[Value]) {
@@ -75,11 +91,17 @@ fn keys(server: &Server) -> String {
 fn folders_come_before_keys_and_a_search_finds_a_part_of_a_name() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start(folder.path(), &[]);
-    import(&server, (0..101).map(|number| format!("a{number:03}")).chain(["users/1-ada/name".into(), "users/2-grace/name".into()]));
+    import(
+        &server,
+        (0..101)
+            .map(|number| format!("a{number:03}"))
+            .chain(["users/1-ada/name".into(), "users/2-grace/name".into()]),
+    );
     let browser = Browser::start();
     open(&browser, &server);
     browser.wait("the folder", "document.querySelector('#list .row a')?.textContent === 'users/'");
-    browser.wait("its count", "document.querySelector('#list .row .count').textContent === '2 keys'");
+    browser
+        .wait("its count", "document.querySelector('#list .row .count').textContent === '2 keys'");
     browser.wait(
         "a key with its value and size",
         "document.querySelector('#list .key')?.innerText.replace(/\\s+/g, ' ').includes('a000 of a000 7 B')",
@@ -109,7 +131,10 @@ fn a_long_list_loads_as_it_is_scrolled_and_many_keys_are_deleted_after_a_typed_w
     click_line(&browser, "user:0000");
     browser.run("document.querySelector('#list [aria-current] a').focus()");
     let end = "document.activeElement.dispatchEvent(new KeyboardEvent('keydown', { key: 'End', bubbles: true }))";
-    browser.wait("the last line", &format!("{end} && document.activeElement.textContent === 'user:0449'"));
+    browser.wait(
+        "the last line",
+        &format!("{end} && document.activeElement.textContent === 'user:0449'"),
+    );
 
     browser.type_in("#search", "user:0");
     wait_for(&browser, "200 found");
@@ -118,7 +143,11 @@ fn a_long_list_loads_as_it_is_scrolled_and_many_keys_are_deleted_after_a_typed_w
     wait_for(&browser, "Delete 450 keys?");
     browser.picture("data-delete");
     browser.type_in("#answer", "no");
-    assert_eq!(browser.run("return document.getElementById('ask-ok').disabled"), true, "it needs the word");
+    assert_eq!(
+        browser.run("return document.getElementById('ask-ok').disabled"),
+        true,
+        "it needs the word"
+    );
     browser.type_in("#answer", "delete");
     browser.click("#ask-ok");
     wait_for(&browser, "450 keys deleted.");
@@ -146,7 +175,10 @@ fn several_keys_are_chosen_and_deleted() {
     browser.click("#delete-selected");
     browser.click("#ask-ok");
     wait_for(&browser, "2 keys deleted.");
-    browser.wait("no line", &format!("{} === undefined && {} !== undefined", line("two"), line("one")));
+    browser.wait(
+        "no line",
+        &format!("{} === undefined && {} !== undefined", line("two"), line("one")),
+    );
     assert_eq!(keys(&server), "one\nthree\n");
     drop(browser);
     server.stop();
@@ -168,7 +200,9 @@ fn seven_tabs_work_and_hidden_ones_miss_nothing() {
         browser.open_tab(link.as_str().expect("a link"));
         browser.wait("the value", "document.getElementById('text')?.value === 'of jobs/1'");
     }
-    eventually("the tab in front alone waits for changes", || server.http_get("/metrics").contains("\nkvstore_listeners 1\n"));
+    eventually("the tab in front alone waits for changes", || {
+        server.http_get("/metrics").contains("\nkvstore_listeners 1\n")
+    });
     let tabs = browser.tabs();
     import(&server, ["jobs/2".to_owned()]);
     browser.show_tab(tabs.first().expect("a tab"));
@@ -227,7 +261,9 @@ fn pass_on(stream: TcpStream, upstream: &str) -> Option<()> {
     while !head.ends_with("\r\n\r\n") {
         (requests.read_line(&mut head).ok()? > 0).then_some(())?;
     }
-    let head = head.replacen(" /tools/kv/", " /", 1).replace("Connection: keep-alive", "Connection: close");
+    let head = head
+        .replacen(" /tools/kv/", " /", 1)
+        .replace("Connection: keep-alive", "Connection: close");
     let mut server = TcpStream::connect(upstream).ok()?;
     server.write_all(head.as_bytes()).ok()?;
     let mut body = server.try_clone().ok()?;
@@ -276,7 +312,11 @@ fn the_token_is_asked_for_and_kept_for_the_tab() {
     }
     click_line(&browser, "hidden");
     wait_for(&browser, "version 1");
-    assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth"), true, "it fits on a telephone");
+    assert_eq!(
+        browser.run("return document.documentElement.scrollWidth <= innerWidth"),
+        true,
+        "it fits on a telephone"
+    );
     browser.picture("data-narrow");
     browser.prefer("dark");
     browser.picture("data-dark");

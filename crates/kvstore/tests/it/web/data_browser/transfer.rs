@@ -17,9 +17,13 @@ pub(crate) fn offer(browser: &Browser, name: &str, text: &str) {
 
 /// Confirms the dialog of an import, and waits for its end.
 pub(crate) fn confirm(browser: &Browser, stored: &str) {
-    browser.wait("a file without faults", "document.getElementById('import-ok')?.disabled === false");
+    browser
+        .wait("a file without faults", "document.getElementById('import-ok')?.disabled === false");
     browser.click("#import-ok");
-    browser.wait(stored, &format!("document.getElementById('message').textContent.trim() === '{stored} stored.'"));
+    browser.wait(
+        stored,
+        &format!("document.getElementById('message').textContent.trim() === '{stored} stored.'"),
+    );
 }
 
 #[track_caller]
@@ -38,11 +42,15 @@ fn tables_are_read_and_written_as_by_the_command_line() {
     // A page that does not follow the changes.
     browser.open(&format!("{}/kv-store/admin/#nodes", server.url));
     for kind in ["import", "export"] {
-        let all = cases.get(kind).and_then(Value::as_array).filter(|all| !all.is_empty()).expect("cases");
+        let all =
+            cases.get(kind).and_then(Value::as_array).filter(|all| !all.is_empty()).expect("cases");
         // A script has a deadline.
         for some in all.chunks(10) {
-            let faults =
-                browser.run(&format!("return ({})({{ import: [], export: [], {kind}: {} }})", include_str!("tables.js"), json!(some)));
+            let faults = browser.run(&format!(
+                "return ({})({{ import: [], export: [], {kind}: {} }})",
+                include_str!("tables.js"),
+                json!(some)
+            ));
             assert_eq!(faults, json!([]));
         }
     }
@@ -56,7 +64,11 @@ fn a_table_becomes_documents_with_the_key_and_numbers_that_are_chosen() {
     let server = Server::start(folder.path(), &[]);
     let browser = Browser::start();
     open(&browser, &server);
-    offer(&browser, "people.csv", "Customers\r\nname;id;zip;total\r\nAda;7;01234;-7,50\r\nBob;8;;1\r\n");
+    offer(
+        &browser,
+        "people.csv",
+        "Customers\r\nname;id;zip;total\r\nAda;7;01234;-7,50\r\nBob;8;;1\r\n",
+    );
     browser.click("#import-key option[value='=id']");
     browser.type_in("#import-prefix", "customer:");
     browser.click("[name=numbers][value=name]");
@@ -66,11 +78,16 @@ fn a_table_becomes_documents_with_the_key_and_numbers_that_are_chosen() {
     wait_for(&browser, "\"total\":-7.50");
     browser.picture("data-import");
     confirm(&browser, "2 entries");
-    assert_eq!(expect_exit(&server.client(&["get", "customer:7"], b""), 0), r#"{"name":"Ada","zip":"01234","total":-7.50}"#);
+    assert_eq!(
+        expect_exit(&server.client(&["get", "customer:7"], b""), 0),
+        r#"{"name":"Ada","zip":"01234","total":-7.50}"#
+    );
     // The count stayed as it was before an import.
     browser.wait("the count", "document.getElementById('total').innerText.trim() === '2 keys'");
     // Neither a row with more named cells than the header, nor one with many commas, is taken for it.
-    for table in [",name,city\n0,Ada,Bath\n1,Bob,Ulm\n", "name;city\nAda;Bath, Somerset, England\nBob;Ulm\n"] {
+    for table in
+        [",name,city\n0,Ada,Bath\n1,Bob,Ulm\n", "name;city\nAda;Bath, Somerset, England\nBob;Ulm\n"]
+    {
         offer(&browser, "header.csv", table);
         browser.wait(table, "[...document.querySelectorAll('#import-sample dt')].map((key) => key.innerText).join() === 'Ada,Bob'");
         browser.click("#import-form [value=cancel]");
@@ -90,10 +107,18 @@ fn a_form_is_never_guessed_from_one_member() {
     open(&browser, &server);
     let whole = r#""version":1,"revision":2,"created_at":"2026-11-22T21:00:00Z","updated_at":"2026-11-22T21:00:00Z""#;
     for (name, text, fault) in [
-        ("row.ndjson", "{\"id\":\"1\",\"name\":\"Ann\"}\n", "an object of keys and values, or a single row"),
+        (
+            "row.ndjson",
+            "{\"id\":\"1\",\"name\":\"Ann\"}\n",
+            "an object of keys and values, or a single row",
+        ),
         ("rows.json", "{\"id\":\"1\"}\n{\"id\":\"2\"}\n", "Choose the member with the key"),
         ("page.json", r#"{"page":1,"items":[{"id":"a"}]}"#, "or a page with rows in \"items\""),
-        ("typo.ndjson", "{\"key\":\"x\",\"value\":1}\n\n{\"key\":\"y\",\"value\":1,\"tll\":1}\n", "Line 3: the member \"tll\" is unknown"),
+        (
+            "typo.ndjson",
+            "{\"key\":\"x\",\"value\":1}\n\n{\"key\":\"y\",\"value\":1,\"tll\":1}\n",
+            "Line 3: the member \"tll\" is unknown",
+        ),
     ] {
         offer(&browser, name, text);
         expect_fault(&browser, fault);
@@ -111,7 +136,11 @@ fn a_form_is_never_guessed_from_one_member() {
     offer(
         &browser,
         "later.ndjson",
-        &["a", "b"].map(|key| format!("{{\"key\":\"{key}\",\"value\":\"of {key}\",{whole},\"owner\":1}}\n")).concat(),
+        &["a", "b"]
+            .map(|key| {
+                format!("{{\"key\":\"{key}\",\"value\":\"of {key}\",{whole},\"owner\":1}}\n")
+            })
+            .concat(),
     );
     wait_for(&browser, "2 entries had the member \"owner\" of a later version");
     confirm(&browser, "2 entries");
@@ -134,11 +163,20 @@ fn files_of_other_stores_give_the_entries_of_the_command_line() {
     );
     // Each has another number of entries than the one before, so that the message of its end is its own.
     for (text, stored) in [
-        (r#"[{"key":"consul","flags":0,"value":"MQ==","namespace":"default","partition":"default"}]"#, "1 entry"),
-        (r#"[{"key":"cloud","value":"/w==","base64":true},{"key":"flare","value":"1","metadata":{"a":1}}]"#, "2 entries"),
+        (
+            r#"[{"key":"consul","flags":0,"value":"MQ==","namespace":"default","partition":"default"}]"#,
+            "1 entry",
+        ),
+        (
+            r#"[{"key":"cloud","value":"/w==","base64":true},{"key":"flare","value":"1","metadata":{"a":1}}]"#,
+            "2 entries",
+        ),
         (r#"{"db":0,"key":"redis","ttl":-1,"type":"string","value":"1","size":1}"#, "1 entry"),
         (deno, "2 entries"),
-        (r#"{"header":{"revision":3},"kvs":[{"key":"ZXRjZA==","value":"Mg==","version":1}],"count":1}"#, "1 entry"),
+        (
+            r#"{"header":{"revision":3},"kvs":[{"key":"ZXRjZA==","value":"Mg==","version":1}],"count":1}"#,
+            "1 entry",
+        ),
         ("{\n \"header\": \"a map\",\n \"nested\": {\n  \"a\": 1.10\n }\n}\n", "2 entries"),
         (r#"{"items":[{"key":"batch","value":[1]}]}"#, "1 entry"),
     ] {
@@ -146,7 +184,8 @@ fn files_of_other_stores_give_the_entries_of_the_command_line() {
         confirm(&browser, stored);
         expect_exit(&by_command.client(&["import", "-"], text.as_bytes()), 0);
     }
-    let [page, command] = [&by_page, &by_command].map(|server| expect_exit(&server.client(&["export"], b""), 0));
+    let [page, command] =
+        [&by_page, &by_command].map(|server| expect_exit(&server.client(&["export"], b""), 0));
     assert_eq!(page, command);
     drop(browser);
     by_page.stop();
@@ -158,14 +197,18 @@ fn files_of_other_stores_give_the_entries_of_the_command_line() {
 fn exports_are_those_of_the_command_line_and_come_back() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = Server::start(folder.path(), &[]);
-    let export = |options: &[&str]| expect_exit(&server.client(&[&["export"], options].concat(), b""), 0);
+    let export =
+        |options: &[&str]| expect_exit(&server.client(&[&["export"], options].concat(), b""), 0);
     let items = [
         json!({ "key": "shop/1", "value": { "name": "=Ann", "total": -7.5, "zip": "01234" } }),
         json!({ "key": "shop/2", "value": "x;=1+1;" }),
         json!({ "key": "shop/3", "value": "/wA=", "encoding": "base64", "content_type": "image/png" }),
     ];
     import_items(&server, &items);
-    expect_exit(&server.client(&["put", "shop/4", "[\n 1\n]\n", "--content-type", "application/json"], b""), 0);
+    expect_exit(
+        &server.client(&["put", "shop/4", "[\n 1\n]\n", "--content-type", "application/json"], b""),
+        0,
+    );
     let before = export(&[]);
     let browser = Browser::start();
     open(&browser, &server);
@@ -173,7 +216,10 @@ fn exports_are_those_of_the_command_line_and_come_back() {
     for (clicks, options) in [
         (&["[name=compact]"][..], &["--compact"][..]),
         (&["[value=entries]", "option[value=',']"], &["--format", "csv"]),
-        (&["[value=columns]", "option[value=';']"], &["--format", "csv", "--columns", "--delimiter", ";"]),
+        (
+            &["[value=columns]", "option[value=';']"],
+            &["--format", "csv", "--columns", "--delimiter", ";"],
+        ),
         (&[], &[]),
     ] {
         // The file is taken before it is downloaded.
@@ -183,7 +229,10 @@ fn exports_are_those_of_the_command_line_and_come_back() {
         );
         browser.click("#list-menu summary");
         browser.click("#export");
-        clicks.iter().chain(&["#export-ok"]).for_each(|control| browser.click(&format!("#export-form {control}")));
+        clicks
+            .iter()
+            .chain(&["#export-ok"])
+            .for_each(|control| browser.click(&format!("#export-form {control}")));
         browser.wait("the file", "window.saved");
         let file = browser.run("return window.saved.bytes().then((bytes) => new TextDecoder('utf-8', { ignoreBOM: true }).decode(bytes))");
         assert_eq!(file, export(options), "{options:?}");

@@ -28,9 +28,15 @@ fn undo_restores_bytes_types_and_expiry_and_leaves_newer_values() {
         json!({ "key": "a/taken", "value": "old" }),
     ];
     import_items(&server, &items);
-    let documents = [("a/document", " {\"n\": 1.10, \"id\": 12345678901234567890}\n"), ("a/string", "\"\\u00e9\\/\"")];
+    let documents = [
+        ("a/document", " {\"n\": 1.10, \"id\": 12345678901234567890}\n"),
+        ("a/string", "\"\\u00e9\\/\""),
+    ];
     for (key, document) in documents {
-        expect_exit(&server.client(&["put", key, document, "--content-type", "application/json"], b""), 0);
+        expect_exit(
+            &server.client(&["put", key, document, "--content-type", "application/json"], b""),
+            0,
+        );
     }
     let browser = Browser::start();
     open(&browser, &server);
@@ -49,7 +55,10 @@ fn undo_restores_bytes_types_and_expiry_and_leaves_newer_values() {
     for (key, document) in documents {
         assert_eq!(get(key), document.as_bytes(), "{key}");
     }
-    assert_eq!([get("a/bytes"), get("a/text"), get("a/taken")], [&b"\xff\0"[..], b"one\r\ntwo", b"newer"]);
+    assert_eq!(
+        [get("a/bytes"), get("a/text"), get("a/taken")],
+        [&b"\xff\0"[..], b"one\r\ntwo", b"newer"]
+    );
 
     let delete_key = || {
         click_line(&browser, "bytes");
@@ -58,7 +67,10 @@ fn undo_restores_bytes_types_and_expiry_and_leaves_newer_values() {
         browser.click("#key-menu summary");
         browser.click("#delete");
         browser.click("#ask-ok");
-        browser.wait("the offer", &format!("document.querySelector('.undo') && {} === undefined", line("bytes")));
+        browser.wait(
+            "the offer",
+            &format!("document.querySelector('.undo') && {} === undefined", line("bytes")),
+        );
     };
     delete_key();
     browser.run("document.body.dispatchEvent(new KeyboardEvent('keydown', { key: 'z', ctrlKey: true, bubbles: true }))");
